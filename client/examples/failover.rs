@@ -104,7 +104,7 @@ async fn call_for_ever(client: Client, seen: Arc<CallStats>) {
             if seen.errors.fetch_add(1, Ordering::Relaxed) == 0 {
                 println!("       {error}");
             }
-            // Calls can fail at once, so the task waits before the next one.
+            // Pause after an error. Calls can fail instantly, and this loop would then spin.
             sleep(Duration::from_millis(10)).await;
         }
     }

@@ -70,8 +70,8 @@ impl Attempts {
             // Use the owner unless its circuit breaker is open and another node can forward the request.
             (Some(owner), None) if !topology.entries_forward || !owner.is_blocked_by_breaker() => Some(owner.clone()),
             (Some(owner), None) => topology.next_entry_node(topology.main_addr_of(&owner.addr).as_ref()).cloned(),
-            // Use the owner if it is not the node that failed. If no node forwards requests, return to it from the
-            // second retry on.
+            // Use the owner unless the last attempt failed there. If no other node can forward the request, try the
+            // failed owner again from the second retry on.
             (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entries_forward && self.retries > 1 => {
                 Some(owner.clone())
             }
@@ -169,9 +169,9 @@ impl Attempts {
 impl Inner {
     /// Whether a request may be sent again, although its attempt may have been executed.
     ///
-    /// `IfNodeIsGone` needs a broken connection, a port that refuses new ones, and the node's removal from the slot
-    /// table. A broken connection alone is not enough: a proxy may still deliver the request. A forwarding (main) port
-    /// never qualifies, because it may have passed the request on.
+    /// `IfNodeIsGone` resends only if the connection broke, the port refuses new connections, and the node has left the
+    /// slot table. A broken connection alone is not enough: a proxy may still deliver the request. That rule never
+    /// resends a request that went to a main port, which may have forwarded it to the owner.
     pub(crate) async fn may_resend(
         &self,
         resend: ResendRule,

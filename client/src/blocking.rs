@@ -79,7 +79,7 @@ impl Inner {
                     let kind = FailureKind::Link(LinkError::Silent(self.config.link.silence_max));
                     Ok(Outcome::Failed(Failure { kind, sent: true, replies: Vec::new() }))
                 }
-                // The node may already have popped an element for this command.
+                // The client was closed. Report `MaybeExecuted`: the node may already have popped an element.
                 () = wait_until_closed(self.watch_state()) => {
                     return Err(ClientError::MaybeExecuted { node: link.name(), reason: LinkError::ShutDown });
                 }
@@ -119,7 +119,7 @@ fn block_timeout(cmd: &Cmd) -> Duration {
         _ => 1000.0,
     };
     match text.and_then(|text| text.parse::<f64>().ok()) {
-        // The node refuses an invalid timeout at once.
+        // A command with an invalid timeout does not block: the node refuses it at once.
         None => Duration::ZERO,
         Some(timeout) if timeout > 0.0 => {
             Duration::try_from_secs_f64(timeout / units_per_second).map_or(FOREVER, |wait| wait.min(FOREVER))

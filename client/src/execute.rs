@@ -67,7 +67,8 @@ impl Inner {
                 Box::pin(self.read_by_policy(cmd, slot, started, deadline)).await
             }
             Routing::Slot(slot) => self.call_with_retries(cmd, Some(slot), started, deadline).await,
-            // INVALIDATE or a flush may take minutes. A shared connection cannot distinguish that from a frozen node.
+            // INVALIDATE or a flush may take minutes, so give it a connection of its own. A shared connection would
+            // take the long silence for a frozen node, and close.
             Routing::Any
                 if deadline - started > self.config.link.silence_max
                     && cmd.spec().is_some_and(|spec| spec.spread == Spread::AllSlots(Merge::Flushed)) =>
@@ -173,8 +174,8 @@ impl Inner {
             let batch = || group.places.iter().filter_map(|place| entries.get(*place));
             let cmds: Vec<&Cmd> =
                 batch().flat_map(|entry| entry.is_asking.then(|| &*ASKING).into_iter().chain([entry.cmd])).collect();
-            // Commands that must not be repeated, or that take long to send, may use all the time until the call's
-            // deadline.
+            // `attempt_timeout` applies only to small requests that can always be resent. All others may wait until the
+            // call's deadline.
             let is_brief = Payload::Many(&cmds).encoded_len() < LARGE_REQUEST_BYTES;
             let until = if is_brief && batch().all(|entry| entry.cmd.resend_rule() == ResendRule::Always) {
                 until
@@ -272,7 +273,7 @@ impl Inner {
             let Some(entry) = entries.get_mut(*place) else {
                 continue;
             };
-            // Commands without keys go to the same node, unless they are retried.
+            // On their first attempt, all commands without keys go to one node: the one chosen for the first of them.
             let target = match (&keyless, entry.slot) {
                 (Some(link), None) if entry.attempts.is_first() => Some(link.clone()),
                 (_, Some(slot)) if reads_replicas && entry.attempts.is_first() => {

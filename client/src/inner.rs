@@ -197,8 +197,8 @@ impl Inner {
         });
     }
 
-    /// Records whether a node was `seen` to have a main port, which forwards commands to owners. Returns whether any
-    /// ever was.
+    /// Records whether the latest slot table lists a main port (`seen`), which forwards commands to owners. Returns
+    /// whether any slot table so far has listed one.
     pub(crate) fn update_has_main_ports(&self, seen: bool) -> bool {
         self.main_ports.fetch_or(seen, Ordering::Relaxed) || seen
     }
@@ -214,7 +214,7 @@ impl State {
     }
 }
 
-/// Returns when the client is closed or its last clone was dropped.
+/// Waits until the client is closed or its last clone is dropped.
 pub(crate) async fn wait_until_closed(mut state: watch::Receiver<State>) {
     // Ignore the error: it means that the client's last clone was dropped, which counts as closed.
     let _ = state.wait_for(|state| matches!(state, State::Closed)).await;

@@ -21,12 +21,12 @@ pub enum Expiry {
     In(Duration),
     /// At this time, in whole milliseconds.
     At(SystemTime),
-    /// When the previous value would have expired: the key keeps its TTL.
+    /// The key keeps its present TTL.
     Keep,
 }
 
 impl Expiry {
-    /// Adds the option in the form of SET.
+    /// Appends the expiry in the syntax of SET.
     pub(crate) fn add_to(self, cmd: Cmd) -> Cmd {
         match self {
             Self::Never => cmd,

@@ -30,7 +30,7 @@ pub trait Commands: Sized {
     #[doc(hidden)]
     fn move_to(&mut self, cmds: &mut Vec<Cmd>);
 
-    /// Takes the replies of these commands from the front.
+    /// Takes one reply for each of these commands from the front of `replies`, and converts it.
     #[doc(hidden)]
     fn results(self, replies: &mut RawReplies) -> Self::Results;
 

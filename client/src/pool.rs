@@ -82,7 +82,7 @@ impl BlockingPool {
 }
 
 impl PooledConn {
-    /// Returns the connection. It is only taken out by `give_back` or on drop.
+    /// Returns the connection. It is always `Some` here: only `give_back` and `drop` take it out.
     pub(crate) fn conn(&self) -> Option<&Conn> {
         self.conn.as_ref()
     }

@@ -49,7 +49,7 @@ impl Inner {
     }
 
     /// Executes a read whose keys are in one slot. The first attempt goes to the node that the read policy chooses.
-    /// Further attempts follow the rules for all calls.
+    /// Retries are routed like those of any other command.
     pub(crate) async fn read_by_policy(
         &self,
         cmd: &Cmd,
@@ -78,8 +78,8 @@ impl Inner {
                 };
                 let raced = hedger.race(hedger.delay(&first.load), read, hedge).await;
                 if matches!(raced, RaceWinner::Hedge(Ok(_))) {
-                    // The second node won. Record the elapsed time for the first one, which would otherwise still count
-                    // as fast.
+                    // The second node won, so the first read was dropped without recording a latency. Record the time
+                    // so far. Otherwise the slow node would still count as fast.
                     let now = Instant::now();
                     first.load.record(now.saturating_duration_since(started), now);
                 }

@@ -35,7 +35,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// If a node does not reply within this time, the next one is asked too.
 const ASK_NEXT_NODE_AFTER: Duration = Duration::from_millis(150);
 
-/// How long the known nodes may be silent (they may only be frozen) before the client switches to a seed's new cluster.
+/// How long the known nodes may be silent before the client switches to another cluster that a seed now belongs to. The
+/// client waits, because silent nodes may only be frozen.
 const SILENCE_BEFORE_CLUSTER_SWITCH: Duration = Duration::from_secs(30);
 
 /// A node's reply to CLUSTER SLOTS.
@@ -46,7 +47,8 @@ enum SlotsReply {
     Forbidden,
 }
 
-/// The wait after a failed refresh. It is short at first, because soon a node will reply, or all are known to be down.
+/// The wait after a failed refresh. It starts short, so that the client soon either gets a reply or learns that all
+/// nodes are down.
 const FAILED_REFRESH_BACKOFF: Backoff = Backoff { first: Duration::from_millis(5), longest: Duration::from_secs(1) };
 
 /// The task that keeps the topology up to date until the client is closed or dropped. It is dropped if its runtime
@@ -136,7 +138,8 @@ impl Drop for RefreshTask {
     }
 }
 
-/// Reads the topology from a node of the client's cluster. If all are gone, switches to a seed's new cluster.
+/// Reads the topology from a node of the client's cluster. If all its nodes are gone, and a seed now belongs to another
+/// cluster, the client switches to that cluster.
 pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration) -> Result<Topology, ClientError> {
     let mut failures = match fetch_topology_from_members(inner).await {
         Ok(topology) => return Ok(topology),
@@ -230,8 +233,8 @@ async fn fetch_cluster_id_and_slots(conn: &Conn, limit: Duration) -> Result<(Opt
             Some(error) if error.code() == "NOPERM" => learnt = SlotsReply::Forbidden,
             Some(error) if error.is_retry_safe() || error.is_credentials() => return Err(ClientError::Server(error)),
             Some(_) => {}
-            // Treat the node as a single server: null means that the database keeps all keys in one slot, and any node
-            // serves them.
+            // Null means that the selected database keeps all its keys in one slot, and that any node serves them. So
+            // treat the node as a server without a cluster.
             None if reply == Value::Null && command == "RONDACHE" => break,
             None => {
                 return Ok((id, SlotsReply::Cluster(parse_slot_ranges(&reply, conn.addr()).ok_or_else(unreadable)?)));

@@ -13,7 +13,7 @@ pub(crate) struct TaskSpawner {
     handle: Mutex<Option<Handle>>,
 }
 
-/// The caller is not in a runtime, and the previous one has ended.
+/// The caller is not in a Tokio runtime, and the runtime that the client used before has ended.
 #[derive(Debug)]
 pub(crate) struct NoRuntime;
 

@@ -128,7 +128,7 @@ pub(crate) async fn in_pipeline_span<T>(
     .await
 }
 
-/// Returns the batch size. A single command is not a batch.
+/// Returns the number of commands for the span's batch size, or `None` if there are fewer than two.
 fn batch_size(commands: usize) -> Option<usize> {
     (commands > 1).then_some(commands)
 }
@@ -179,7 +179,7 @@ impl Drop for SpanFinisher {
     }
 }
 
-/// Returns a short name for each kind of error, for use in statistics.
+/// Returns a short name for the kind of error, for the span's field `error.type`.
 fn kind_of(error: &ClientError) -> &'static str {
     match error {
         ClientError::Config(_) => "config",

@@ -78,7 +78,7 @@ impl Client {
     }
 }
 
-/// Returns a `Result` for each reply.
+/// Turns each error reply into an `Err`, and every other reply into an `Ok`.
 pub(crate) fn replies_to_results(replies: Vec<Value>) -> RawReplies {
     replies.into_iter().map(reply_to_result).collect::<Vec<_>>().into_iter()
 }
@@ -133,7 +133,7 @@ impl Inner {
         }
     }
 
-    /// Returns the slots of all commands' keys.
+    /// Validates the commands, and returns whether they have no keys, keys in one slot, or keys in several slots.
     pub(crate) fn common_slot(&self, cmds: &[Cmd]) -> Result<KeySlots, ClientError> {
         let mut slots = KeySlots::None;
         for cmd in cmds {
@@ -150,7 +150,7 @@ impl Inner {
     }
 }
 
-/// The slots of the keys of several commands.
+/// Whether a group of commands has no keys, keys in one slot, or keys in several slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeySlots {
     /// The commands have no keys.
@@ -175,7 +175,7 @@ impl MultiExec {
     }
 }
 
-/// Returns the replies of the commands. If they were not executed, returns the reason.
+/// Extracts the commands' replies from that of EXEC, the last of `replies`. Returns an error if EXEC has failed.
 pub(crate) fn exec_replies(mut replies: Vec<Value>) -> Result<Vec<Value>, ClientError> {
     let exec = replies.pop().unwrap_or(Value::Null);
     match reply_to_result(exec) {

@@ -164,7 +164,7 @@ impl Watch {
         replies.map(|replies| C::all(commands.results(&mut replies_to_results(replies)))).transpose()
     }
 
-    /// Returns an error for commands with keys in other slots.
+    /// Returns an error if a command has a key outside the slot of the watched keys.
     fn check_same_slot(&self, cmds: &[Cmd]) -> Result<(), ClientError> {
         let slots = self.client.inner.common_slot(cmds)?;
         if slots == KeySlots::None || slots == KeySlots::One(self.slot) {

@@ -51,7 +51,7 @@ impl fmt::Display for ClientResults {
 }
 
 impl ClientResults {
-    /// Writes some of the errors, and `others`, line by line.
+    /// Writes up to 20 lines: first the errors, then the wrong reads, then the caller's lines in `others`.
     ///
     /// # Errors
     /// Writing to `f` fails.

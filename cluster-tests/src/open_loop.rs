@@ -57,7 +57,7 @@ pub struct WindowStats {
     pub latency_us: Histogram<u64>,
     /// The number of errors, including broken connections.
     pub errors: u64,
-    /// Reads that did not find an existing key.
+    /// The number of GETs that returned nil, although their key had been written.
     pub misses: u64,
     /// The first error's text.
     pub first_error: Option<String>,

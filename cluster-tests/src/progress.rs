@@ -7,12 +7,12 @@ use std::sync::atomic::{
 
 use tokio::sync::Notify;
 
-/// Counts the clients' steps, and how many clients are still working.
+/// Counts the clients' steps (finished requests), and how many clients are still working.
 #[derive(Debug)]
 pub struct Progress {
     done: AtomicU64,
     working: AtomicUsize,
-    /// The count that a test waits for.
+    /// The value of `done` that `wait_for_steps` waits for, or `u64::MAX` if no test is waiting.
     wanted: AtomicU64,
     reached: Notify,
 }
@@ -29,7 +29,7 @@ impl Progress {
         }
     }
 
-    /// Records one step of a client.
+    /// Records that a client has finished one request.
     pub fn record_step(&self) {
         // Sequentially consistent, so that either this sees the wanted count, or the waiting test sees this step.
         if self.done.fetch_add(1, SeqCst) + 1 >= self.wanted.load(SeqCst) {

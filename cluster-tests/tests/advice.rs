@@ -21,7 +21,7 @@ fn predicted_hit_ratio(advice: &Value, size: &str) -> f64 {
     scenario.and_then(|it| it["hit_ratio"].as_f64()).unwrap_or_else(|| panic!("no {size} in {advice}"))
 }
 
-/// A look-aside client with skewed keys, which need some 100 MB. Returns its hit ratio.
+/// Runs a cache-aside client on about 100 MB of keys, a few of which get most reads. Returns its hit ratio.
 fn measure_hit_ratio(node: &NodeProcess) -> f64 {
     const READS: usize = 64_000;
     let (mut link, mut rng, mut noise) = (node.connect(), fastrand::Rng::with_seed(1), vec![0; 8 << 20]);
@@ -98,7 +98,7 @@ fn transaction_and_script_cannot_ask_for_advice() {
     assert!(transaction.atomic().cmd("RONDACHE").arg("ADVISE").exec(&mut link).is_err());
 }
 
-/// The status and the body of a request to the console.
+/// Sends a request to the console, and returns the response's status code and body.
 fn console_request(node: std::net::SocketAddr, line: &str, authorization: &str) -> (u16, String) {
     let (mut socket, mut response) = (wire::connect_with_timeouts(node), String::new());
     write!(socket, "{line} HTTP/1.0\r\nauthorization: {authorization}\r\n\r\n").expect("an open port");

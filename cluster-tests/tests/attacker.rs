@@ -33,10 +33,10 @@ use tokio::{
 const PLAINTEXT_MARKER: &str = "confidential";
 /// The length of a client's write. The attacker recognises writes by their length.
 const WRITE_LEN: usize = 100 * PLAINTEXT_MARKER.len();
-/// Each side sends a little more than this in a handshake, which is not attacked.
+/// Each side of a bus connection sends a little more than this many bytes as its handshake. They are not attacked.
 const HANDSHAKE_LEN_MIN: usize = 9000;
 
-/// An attack on the bytes of one read.
+/// How the attacker tampers with one chunk of bytes that it has read from a connection.
 #[derive(Clone, Copy, Debug)]
 enum Attack {
     FlipBit,
@@ -57,7 +57,7 @@ struct Attacker {
     closed: usize,
     /// All bytes that have passed the attacker.
     recorded: Vec<u8>,
-    /// The target of each closed connection, and all that its dialer has sent.
+    /// For each closed connection: its target address, and all bytes that the connecting node has sent.
     connections: Vec<(SocketAddr, Vec<u8>)>,
     genuine_datagrams: u64,
 }
@@ -65,7 +65,7 @@ struct Attacker {
 type SharedAttacker = Arc<Mutex<Attacker>>;
 
 impl Attacker {
-    /// Records `bytes`, and applies the pending attack if they are long enough to be a client's write.
+    /// Records `bytes`. If they are long enough to be a client's write, applies the pending attack and returns it.
     fn record_and_tamper(&mut self, bytes: &mut Vec<u8>, is_handshake: bool) -> Option<Attack> {
         self.recorded.extend_from_slice(bytes);
         let attack = self.next.take_if(|_| !is_handshake && bytes.len() >= WRITE_LEN)?;
@@ -120,7 +120,7 @@ async fn proxy_datagrams(attacker: SharedAttacker, socket: UdpSocket, target: So
     }
 }
 
-/// Receives everything for a node's bus port at the same port of the attacker's address.
+/// Starts a TCP and a UDP proxy for the bus address `target`. They listen on the same port at the attacker's IP `own`.
 async fn intercept(attacker: SharedAttacker, own: IpAddr, target: SocketAddr) -> io::Result<()> {
     let listener = TcpListener::bind((own, target.port())).await?;
     tokio::spawn(proxy_datagrams(attacker.clone(), UdpSocket::bind((own, target.port())).await?, target));
@@ -159,7 +159,7 @@ async fn replay(target: SocketAddr, recorded: &[u8]) -> Vec<u8> {
     received
 }
 
-/// The datagrams that all nodes have `received` or `refused`.
+/// Sums a counter of gossip datagrams over all nodes. `what` is `received` or `refused`.
 fn gossip_datagram_count(nodes: &[NodeProcess], what: &str) -> u64 {
     let name = format!("rondache_gossip_datagrams_total{{what=\"{what}\"}}");
     let of_node = |node: &NodeProcess| -> Option<u64> {

@@ -86,7 +86,8 @@ impl<'a> Cache<'a> {
             self.check_no_overlap_with_kept_keys().await?;
             let send = || patient.query::<u64>(Cmd::new("INVALIDATE").arg(prefix));
             let keys = match send().await {
-                // Retry with this client, which knows the other members. The lost node may be the only seed.
+                // Retry with this client, which knows the other members. A new client could not connect if the failed
+                // node is the only seed.
                 Err(ClientError::MaybeExecuted { .. }) => send().await?,
                 reply => reply?,
             };

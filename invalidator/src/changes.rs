@@ -135,8 +135,9 @@ impl<'a> ChangeStream<'a> {
             await_snapshot(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice()).await?;
             tables = self.configured_tables_of(oid).await?;
         }
-        // Check that the table still has this name and is published. PostgreSQL's catalog is newer than the WAL being
-        // read, so a table that was dropped, renamed or detached since may have been one of the configured tables.
+        // Ignore an unconfigured table only if it still has this name and is published. PostgreSQL's catalog is newer
+        // than the WAL being read, so a table that was dropped, renamed or detached since may have been a configured
+        // one.
         let is_unchanged = format!(
             "({oid}, {}) IN (SELECT oid, relname FROM pg_class JOIN pg_get_publication_tables('{}') ON relid = oid)",
             escape_literal(name),
@@ -162,7 +163,8 @@ impl<'a> ChangeStream<'a> {
         Ok(relation)
     }
 
-    /// The configured tables among this table and the parents of which it is a partition or a child.
+    /// Returns the configurations that apply to table `oid`: its own, and those of its ancestors by partitioning or
+    /// inheritance.
     async fn configured_tables_of(&mut self, oid: u32) -> Result<Vec<&'a TableConfig>> {
         let names = Vec::from_iter(self.config.tables.keys().map(|name| escape_literal(name))).join(",");
         let sql = format!(

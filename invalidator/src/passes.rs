@@ -52,8 +52,8 @@ impl<'a> DelayQueue<'a> {
         self.pushed.notify_one();
     }
 
-    /// Returns the first entry slightly after its scheduled time, so that the next ones can be deleted together with
-    /// it.
+    /// Returns the first batch slightly after its scheduled time. More batches may be ready by then, so that their keys
+    /// can be deleted together.
     async fn pop_when_due(&self) -> QueuedBatch<'a> {
         loop {
             let first = self.entries.borrow_mut().pop_front();

@@ -15,7 +15,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
     crc & (SLOTS - 1)
 }
 
-/// The databases whose keys all share one slot, so that a command may combine any of their keys.
+/// The set of "whole" databases. Each keeps all its keys in one slot, so that a command may combine any of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "links", derive(serde::Serialize, serde::Deserialize))]
 pub struct WholeDatabases(u16);
@@ -24,7 +24,7 @@ impl WholeDatabases {
     /// All but database 0.
     pub const ALL_BUT_DB_0: Self = Self::from_bits(!1);
 
-    /// The set with one bit for each database.
+    /// Builds the set from a bit mask: bit `n` is set if database `n` keeps all its keys in one slot.
     #[inline]
     #[must_use]
     pub const fn from_bits(bits: u16) -> Self {

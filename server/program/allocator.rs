@@ -105,7 +105,7 @@ impl DefragHints for Jemalloc {
         let Some(slab): Option<SlabUtilization> = slab else { return false };
         let is_next = block.addr().wrapping_sub(slab.next_slab) < slab.bytes;
         let is_worthwhile = slab.all_free >= (2 * slab.blocks).max(slab.all_blocks / DEFRAG_FREE_BLOCKS_DIVISOR);
-        // Do not drain a slab with less than half of the average free space. It should receive blocks instead.
+        // Do not move blocks out of a slab with less than half of the average free space. Such a slab should be filled.
         is_worthwhile && !is_next && 2 * slab.free * slab.all_blocks >= slab.all_free * slab.blocks
     }
 

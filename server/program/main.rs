@@ -137,7 +137,8 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     node.cluster.control.loss.get().map_or(Ok(()), |loss| Err(loss.as_str().into()))
 }
 
-/// Daemonizes by starting the program again in a new session. Returns `false` in the new process, and under systemd.
+/// Starts the program again as a daemon. Returns `true` if it did, so that this process should exit. Returns `false` in
+/// the daemon itself, and under systemd.
 fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
     const DAEMON_MARKER_ENV_VAR: &str = "IS_RONDACHE_DAEMON";
     if env::var_os("NOTIFY_SOCKET").is_some() {
@@ -199,7 +200,7 @@ fn run_transfer(transfer: &cli::transfer::Transfer) -> Result<(), Box<dyn Error>
     Ok(cli::transfer::run(transfer, &is_stopped)?)
 }
 
-/// Runs a cluster in this process until a key or a signal ends it.
+/// Runs a cluster in this process until the user presses `q`, or a signal arrives.
 fn run_demo(demo: DemoOptions) -> Result<(), Box<dyn Error>> {
     let signals = Signals::new()?;
     let (keys, pressed) = mpsc::sync_channel(demo::QUEUED_KEY_PRESSES_MAX);

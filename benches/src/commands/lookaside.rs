@@ -18,9 +18,9 @@ pub struct LookAsideReplay<'a> {
     pub connections: usize,
     /// Size of values in bytes, if the trace has no sizes or they are not used.
     pub value_size: usize,
-    /// Use the trace's sizes, up to this many bytes.
+    /// If set, values have the sizes that the trace records, capped at this many bytes.
     pub trace_sizes_max: Option<usize>,
-    /// How often the number of entries and the memory are sampled during the run.
+    /// How many times during the run the server's key count and memory are sampled.
     pub samples: usize,
     /// Real values; a key always gets the same one. If empty, values are random.
     pub values: &'a [&'a [u8]],
@@ -64,7 +64,7 @@ struct ReplayState<'a> {
 }
 
 impl LookAsideReplay<'_> {
-    /// Replays `trace` on the server behind `sampler`; `pid` is its process, if it runs on this machine.
+    /// Replays `trace` on the server that `sampler` is connected to. With the server's `pid`, also measures its RSS.
     ///
     /// # Errors
     /// A connection fails.
@@ -152,7 +152,7 @@ impl<'a> ReplayState<'a> {
         Ok(taken)
     }
 
-    /// Sends what has been gathered, reads every reply, and gathers the SETs for the misses.
+    /// Sends the requests queued in `out`, reads every reply, and queues a SET for each miss.
     fn exchange(&mut self) -> Result<()> {
         let start = std::time::Instant::now();
         for (client, out) in self.clients.iter_mut().zip(&mut self.out) {

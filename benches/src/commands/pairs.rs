@@ -175,8 +175,7 @@ fn results_table(args: &PairsArgs, pairs: &[Pair; 2], samples: &[Vec<Sample>; 2]
     table
 }
 
-/// Starts a node of a cluster with one worker, on free ports throughout. Also returns the address at which others join
-/// it.
+/// Starts a cluster node with one worker, on free ports. Returns the node, and the `--join` address for other nodes.
 fn start_node(args: &PairsArgs, own: &[&str]) -> Result<(Server, String)> {
     let bus = free_address()?;
     let bus_listen = bus.to_string();

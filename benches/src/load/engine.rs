@@ -259,7 +259,7 @@ impl Engine {
             let skippable = connection.skipper.skippable_bytes().min(DISCARD_BYTES_MAX);
             if skippable >= DISCARD_BYTES_MIN {
                 match recv(&connection.stream, &mut self.discarded[..skippable], RecvFlags::TRUNC) {
-                    // The read below detects the end of the connection.
+                    // The server has closed the connection. The ordinary read below reports that as an error.
                     Ok((_, 0)) => {}
                     Ok((_, n)) => {
                         connection.skipper.skip(n);

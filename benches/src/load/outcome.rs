@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Longest latency that is recorded exactly, in nanoseconds.
+/// The upper bound of the latency histogram, in nanoseconds. Longer latencies are clamped.
 const LATENCY_NS_MAX: u64 = 120_000_000_000;
 /// Significant decimal digits of a recorded latency.
 const SIGNIFICANT_DIGITS: u8 = 3;

@@ -83,7 +83,7 @@ impl ValuePool {
         }
     }
 
-    /// `size` bytes from a random place, at most the largest size of the range.
+    /// Returns `size` bytes from a random offset in the pool. `size` is capped at the largest value size.
     pub fn random_slice(&self, size: usize, rng: &mut fastrand::Rng) -> &[u8] {
         let size = size.min(self.sizes.max);
         let start = rng.usize(..POOL_SLACK_BYTES);

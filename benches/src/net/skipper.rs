@@ -19,7 +19,7 @@ pub enum Reply<'a> {
     Value,
     /// A null bulk string, null array or RESP3 null.
     Null,
-    /// An error; for one inside an aggregate the first is reported. Holds the error line without its type byte.
+    /// An error reply, or an aggregate that contains errors. Holds the first error's line, without its type byte.
     Error(&'a [u8]),
 }
 

@@ -20,11 +20,11 @@ pub struct S3Fifo {
     entries_max: usize,
     small_max: usize,
     ghosts_max: usize,
-    /// Accesses since insertion or promotion, saturating, of every entry.
+    /// Each cached key with its access counter, which saturates at `FREQUENCY_MAX`.
     entries: HashMap<u64, u8>,
     small: VecDeque<u64>,
     main: VecDeque<u64>,
-    /// Evicted keys, oldest first, each with a sequence number. An entry counts only if `ghost_turns` has that number.
+    /// Evicted keys, oldest first, each with a sequence number. A pair is obsolete unless `ghost_turns` has it too.
     ghosts: VecDeque<(u64, u64)>,
     ghost_turns: HashMap<u64, u64>,
     next_turn: u64,

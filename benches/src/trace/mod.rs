@@ -45,7 +45,8 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Reads and decodes a file; `.xz` and `.gz` are unpacked by the programs xz and gzip, and without a `format` the name decides.
+    /// Reads and decodes a trace file. Without a `format`, guesses it from the file name. Runs the programs `xz` and
+    /// `gzip` to unpack `.xz` and `.gz` files.
     ///
     /// # Errors
     /// [`BenchError::Trace`] for an unreadable, damaged, empty or unknown file.
@@ -81,7 +82,7 @@ pub fn files_in(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The format by the file name: extensions named as the formats, and the names of well-known public traces.
+/// Guesses the format from a file's extension, such as `.be32`, or from the name of a well-known public trace.
 pub fn detect_format(name: &str) -> Option<TraceFormat> {
     let plain = name.trim_end_matches(".xz").trim_end_matches(".gz");
     let (stem, extension) = plain.rsplit_once('.').unwrap_or((plain, ""));

@@ -56,7 +56,8 @@ impl<V, C> TableBuilder<V, C> {
         self
     }
 
-    /// Gives some values a shorter TTL than the table's, for example `None`. A value with a TTL of zero is not cached.
+    /// Computes each value's TTL, up to the table's TTL. Use it, for example, to cache "not found" (`None`) only
+    /// briefly. A value with a TTL of zero is not cached.
     pub fn ttl_of(mut self, ttl: impl Fn(&V) -> Duration + Send + Sync + 'static) -> Self {
         self.settings.ttl_of = Some(Box::new(ttl));
         self

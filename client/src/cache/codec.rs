@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The length of the longest value in bytes.
+/// The maximum length of an encoded value, in bytes.
 const VALUE_LEN_MAX: usize = 64 << 20;
 
 /// Why a value could not be encoded or decoded.

@@ -52,7 +52,7 @@ const UNSTORED_VALUE_TTL: Duration = Duration::from_secs(1);
 const UNSTORED_BYTES_MAX: u64 = 16 << 20;
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 const FAILED_KEYS_MAX: u64 = 10_000;
-/// The assumed length of a value that cannot be encoded.
+/// A value that cannot be encoded counts as this many bytes towards `UNSTORED_BYTES_MAX`.
 const ASSUMED_UNENCODABLE_BYTES: usize = 256 << 10;
 
 /// Returns one value for each key. It gets exactly one key unless [`Settings::loads_batches`] is set.
@@ -130,7 +130,7 @@ pub(super) struct LoadJob<K, V, E> {
     pub(super) may_wait: bool,
 }
 
-/// The token for storing a key, and the values that other versions of the table keep in it, which must be preserved.
+/// A key's lease token, and the values of other table versions in that key, which are written back with the new value.
 type Lease = Result<(Token, Vec<Envelope>), Failure>;
 
 enum NextJobStep {
@@ -185,8 +185,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         while !jobs.is_empty() {
             let jobs = jobs.split_off(if self.settings.loads_batches { 0 } else { jobs.len() - 1 });
             let place = self.cache.limit.try_reserve_queue_place();
-            // Reject the load if the queue is full, unless another loader started it: the limit on loaders already
-            // bounds those.
+            // Reject the load if the queue is full. Loads that start inside a loader are exempt, because the number of
+            // running loaders is already limited.
             if place.is_none() && self.cache.limit.borrowable_permit(outer).is_none() {
                 self.metrics.counters.shed.add(jobs.len() as u64);
                 jobs.iter().for_each(|job| job.flight.publish(Err(TableError::Shed), LogicalTime::now()));
@@ -378,8 +378,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let (store, (token, others)) = (&self.cache.store, lease.as_ref().map_err(|failure| *failure)?);
         let envelopes = [&[own.ok_or(Failure::Refused)?], &others[..]].concat();
         let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
-        // Valkey and Redis have no leases. At least do not store a value that this process has invalidated during the
-        // load.
+        // Valkey and Redis have no leases, so they would accept an outdated value. As a partial substitute, skip the
+        // write if this process has invalidated the key during the load.
         let is_outdated = || *token == Token::Unchecked && !flight.is_joinable();
         let (sent_at, ttl_ms) = (LogicalTime::now(), end_ms.saturating_sub(store.now_ms()).max(1));
         if !is_outdated() && store.fill(&flight.name, token, Envelope::encode_all(&envelopes), ttl_ms).await? {

@@ -13,7 +13,7 @@ use moka::{policy::EvictionPolicy, sync::Cache};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// The number of counters of invalidations, which keys share by hash. A collision costs only an extra read.
+/// The number of invalidation counters. Keys share them by hash, and a collision costs only an extra read from a node.
 const GENERATION_COUNTERS: usize = 256;
 
 pub(super) struct LocalMemory<T> {

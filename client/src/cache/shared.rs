@@ -26,7 +26,7 @@ pub(super) struct CacheState {
     pub(super) tables: Arc<Listeners>,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
-    /// Used as a counter: each invalidation that is still being retried after its caller has moved on holds a clone.
+    /// Its reference count is 1 plus the number of invalidations that are being retried with no caller waiting.
     late: Arc<()>,
     /// The tail of the queue of invalidations: this channel closes when the last queued invalidation is done.
     last_in_line: Mutex<Option<oneshot::Receiver<()>>>,
@@ -55,9 +55,10 @@ impl CacheState {
         first_result.await.unwrap_or(Err(ClientError::Closed))
     }
 
-    /// Deletes the keys, with retries. An invalidation is *late* if its caller continues before it has succeeded. The
-    /// caller may next invalidate a derived value, which a reader could rebuild from the old value that is still
-    /// cached. So while any invalidation is late, new ones are queued, and each is repeated after its predecessors.
+    /// Deletes the keys, with retries. An invalidation is *late* if its caller continues before it has succeeded.
+    /// Suppose the invalidation of `user:7` is late, and the caller next invalidates `page:7`. A reader could rebuild
+    /// the page from the old user. So while any invalidation is late, each new one runs at once, and runs again after
+    /// all earlier ones have finished.
     async fn deliver_invalidation(
         &self,
         names: Vec<Bytes>,

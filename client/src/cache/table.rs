@@ -30,7 +30,8 @@ use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot};
 
 /// How often a waiting caller reads the key again. Another process may store the value before this process's load ends.
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest life of an in-process copy. Reading the key again shows the nodes' eviction that it is in use.
+/// The longest time that a value stays cached in this process. The nodes do not see local hits, so without an
+/// occasional read they might evict a hot key as unused.
 const LOCAL_TTL_MAX: Duration = Duration::from_secs(60);
 
 /// The deepest nesting of a batch loader that reads its own table. Deeper nesting is treated as a cycle: the load waits
@@ -313,8 +314,9 @@ where
             };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
-            // A call from inside a loader starts its own task, under that loader's permit, even if the key already has
-            // one. The existing task may be waiting for that very permit, which would deadlock.
+            // A call from inside a loader starts its own load task under that loader's permit, even if a task for the
+            // key exists. That task may be queued for the permit that the loader holds, so waiting for it could
+            // deadlock.
             if is_new || self.core.cache.limit.borrowable_permit(call.outer.as_ref()).is_some() {
                 jobs.push(LoadJob { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
             }
@@ -329,8 +331,9 @@ where
         let progress = flight.borrow();
         let result = match &progress.result {
             Some(result) if progress.valid_at > call.began_at => result.clone(),
-            // Accept an older load's error, unless the loader returned it (a "not found" may be outdated) and there is
-            // no expired value to fall back on.
+            // The load failed, but began before this call. Accept the failure if an expired value can be returned
+            // instead, or after a timeout, panic or full queue. Otherwise load again: the loader's own error, such as
+            // "not found", may be outdated.
             Some(Err(error)) if wanted.expired.is_some() || !matches!(error, TableError::Load(_)) => Err(error.clone()),
             _ if Instant::now() >= call.until => Err(TableError::TimedOut(self.deadline)),
             _ => {

@@ -6,7 +6,7 @@ use super::commands;
 use crate::{Cmd, ToArg};
 
 commands! {
-    /// Returns when a node has replied.
+    /// Checks that a node replies.
     ping() -> () = Cmd::new("PING");
     /// Returns the number of keys.
     dbsize() -> u64 = Cmd::new("DBSIZE");

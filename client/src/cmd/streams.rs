@@ -8,13 +8,13 @@ use std::time::Duration;
 use super::commands;
 use crate::{Cmd, ToArg, ToArgs, options::nonzero_millis};
 
-/// Adds the keys, and then the ids.
+/// Appends `STREAMS key … id …`.
 fn with_streams_clause<K: ToArg, I: ToArg>(cmd: Cmd, streams: impl IntoIterator<Item = (K, I)>) -> Cmd {
     let (keys, ids): (Vec<K>, Vec<I>) = streams.into_iter().unzip();
     cmd.arg("STREAMS").args(keys).args(ids)
 }
 
-/// The argument of BLOCK. 0 means no limit.
+/// Converts a timeout to the milliseconds that BLOCK expects. 0 means no limit.
 fn block_ms(timeout: Duration) -> u64 {
     if timeout.is_zero() { 0 } else { nonzero_millis(timeout) }
 }
@@ -75,8 +75,8 @@ commands! {
     /// consumer.
     xgroup_delete_consumer(key: impl ToArg, group: impl ToArg, consumer: impl ToArg) -> u64 =
         Cmd::new("XGROUP").arg("DELCONSUMER").arg(key).arg(group).arg(consumer);
-    /// Returns entries to a consumer of a group, up to `count` of each stream. `streams_after` are keys with ids: `>` for
-    /// entries that no consumer has got yet, or an id for those after it that this consumer has not acknowledged.
+    /// Returns entries to a consumer of a group, up to `count` of each stream. `streams_after` pairs each key with an
+    /// id. The id `>` asks for new entries. Any other id asks for this consumer's unacknowledged entries after that id.
     xreadgroup<T>(group: impl ToArg, consumer: impl ToArg, streams_after: impl IntoIterator<Item = (impl ToArg, impl ToArg)>, count: u64) -> Vec<(String, Vec<(String, T)>)> =
         with_streams_clause(Cmd::new("XREADGROUP").arg("GROUP").arg(group).arg(consumer).arg("COUNT").arg(count), streams_after);
     /// Like [`xreadgroup`], but waits up to `timeout` for a new entry. Zero means no limit.

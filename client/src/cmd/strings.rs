@@ -24,7 +24,7 @@ commands! {
     set_get<T>(key: impl ToArg, value: impl ToArg, options: impl Into<SetOptions>) -> Option<T> =
         options.into().add_to(Cmd::new("SET").arg(key).arg(value).arg("GET"));
     /// Stores a value with a TTL if the key does not exist, for example to take a lock. Returns whether it was stored.
-    /// Unlike with [`set_for`], the TTL is not shortened.
+    /// Unlike with [`set_for`], the node does not shorten the TTL by a random share.
     set_nx(key: impl ToArg, value: impl ToArg, ttl: Duration) -> bool =
         Cmd::new("SET").arg(key).arg(value).arg("NX").arg("PX").arg(nonzero_millis(ttl));
     /// Stores a value if the present value is `expected` (`SET … IFEQ`). Returns whether it was stored. Requires
@@ -66,8 +66,8 @@ commands! {
     incr(key: impl ToArg) -> i64 = Cmd::new("INCR").arg(key);
     /// Adds a number to an integer, and returns the sum.
     incr_by(key: impl ToArg, number: i64) -> i64 = Cmd::new("INCRBY").arg(key).arg(number);
-    /// Adds a number to an integer, and sets its TTL. Returns the new value and the number that was added. That is 0
-    /// if the sum would overflow.
+    /// Adds a number to an integer, and sets its TTL. Returns the new value and the increment that was applied. The
+    /// increment is 0 if the sum would overflow.
     incr_for(key: impl ToArg, number: i64, ttl: Duration) -> (i64, i64) =
         Expiry::In(ttl).add_to(Cmd::new("INCREX").arg(key).arg("BYINT").arg(number));
     /// Adds a floating-point number to a value, and returns the sum.

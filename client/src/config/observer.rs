@@ -4,8 +4,8 @@ use rondache_protocol::resp::value::Value;
 
 use crate::Cmd;
 
-/// An observer of connections. For example, local memory uses it to receive invalidations, and to
-/// learn when some may have been missed. The methods run in the task of the connection, so they must return quickly.
+/// Receives the events of connections. For example, the in-process cache uses it to receive invalidations, and to learn
+/// when some may have been missed. The methods run in the task of the connection, so they must return quickly.
 pub(crate) trait ConnectionObserver: Send + Sync {
     /// Returns commands for each new connection, such as CLIENT TRACKING. They are sent after the handshake and before
     /// any request. If one returns an error, the connection fails.

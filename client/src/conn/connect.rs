@@ -112,11 +112,12 @@ async fn handshake_commands(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkE
     let mut commands = vec![
         (hello, true),
         (cluster_id_request(), false),
-        // Only for CLIENT LIST. Servers that do not know these commands return an error.
+        // The library's name and version only show in CLIENT LIST, so an error from an older server is ignored.
         (info("LIB-NAME", "rondache-client"), false),
         (info("LIB-VER", env!("CARGO_PKG_VERSION")), false),
         // `topology` asks for a push message when slots move. `shared` says that many callers use this connection, so
-        // the node must not block a read to wait for another client's load. An error from other servers is ignored.
+        // the node must not block a read while another client loads the key from the origin. Other servers may reply
+        // with an error, which is ignored.
         (Cmd::new("CLIENT").arg("CAPA").arg("topology").arg("shared"), false),
     ];
     if link.db != 0 {

@@ -117,7 +117,7 @@ async fn connect_while_expiring_requests(shared: &Shared) -> Result<Connected, L
 
 /// The usual length of the read buffer in bytes. It grows for longer strings and shrinks again afterwards.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// An empty output buffer with a greater capacity is freed.
+/// An empty output buffer is freed if its capacity exceeds this many bytes.
 const RETAINED_OUTPUT_CAPACITY_MAX: usize = 1024 * 1024;
 /// How often a silent connection is checked within `silence_max`.
 const CHECKS_PER_SILENCE_TIMEOUT: u32 = 4;
@@ -146,7 +146,7 @@ struct SocketLoop<'a, S> {
     watch: SilenceDetector,
 }
 
-/// Detects a connection that is silent.
+/// Detects that requests are outstanding, but no byte has arrived for `silence_max`.
 struct SilenceDetector {
     check_at: Instant,
     read_since_check: bool,
@@ -329,7 +329,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
         if fired || next < self.timer_at {
             self.timer_at = next;
             self.timer.as_mut().reset(next.into());
-            // Registers the waker again. If the deadline has already passed, the driver runs again at once.
+            // Poll the timer, so that it wakes this task. If it has already expired, run this task again at once.
             if self.timer.as_mut().poll(cx).is_ready() {
                 cx.waker().wake_by_ref();
             }

@@ -105,8 +105,8 @@ impl Conn {
         matches!(&self.queue().status, Status::Down { until, .. } if Instant::now() < *until)
     }
 
-    /// Disables reconnecting, because the node holds state for this connection, such as watched keys. Returns whether
-    /// the connection is established. [`unpin`](Self::unpin) ends this.
+    /// Disables reconnecting until [`unpin`](Self::unpin), because the node holds state for this connection, such as
+    /// watched keys. Returns whether the connection is established.
     pub(crate) fn pin(&self) -> bool {
         let mut queue = self.queue();
         queue.is_pinned = matches!(queue.status, Status::Up);
@@ -139,7 +139,8 @@ impl Conn {
         self.shared.queue.lock()
     }
 
-    /// Starts to connect. Returns `false` if the back-off does not allow it yet, or if there is no runtime.
+    /// Starts to connect, unless another task already has. Returns `false` if the connection is pinned, closed or still
+    /// in its back-off, or if there is no runtime.
     fn begin_connecting(&self) -> bool {
         {
             let mut queue = self.queue();
@@ -204,7 +205,7 @@ pub(crate) fn request_error(node: &Arc<str>, failure: &Failure, after: Duration)
     }
 }
 
-/// Converts the reason why the connection's queue did not accept a request to the caller's error.
+/// Builds the caller's error for a request that the connection's queue did not accept.
 pub(crate) fn refusal_error(node: &Arc<str>, refusal: Refusal) -> ClientError {
     let node = node.clone();
     match refusal {

@@ -42,7 +42,8 @@ impl Payload<'_> {
         }
     }
 
-    /// Writes the commands. Returns how many bytes must arrive before the node executes anything.
+    /// Appends the commands to `out`. Returns how many of these bytes the node must receive before it executes
+    /// anything: the first command, or the whole of a transaction.
     fn encode_to(self, out: &mut Vec<u8>) -> usize {
         let before = out.len();
         let mut first_len = None;
@@ -109,7 +110,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Recognises GET without comparing names: no other command has both of these properties.
+/// Recognises GET without comparing names: it is the only `SHIELDED` command whose reply can be shared.
 fn is_get(spec: &CommandSpec) -> bool {
     spec.can_share_reply() && spec.flags.contains(Flags::SHIELDED)
 }

@@ -123,7 +123,7 @@ impl FromValue for Bytes {
     }
 }
 
-/// Returns the text of a reply that is not a bulk string.
+/// Returns a reply of any string or number type as text.
 fn text_of(value: Value) -> Result<Bytes, ConvertError> {
     match value.without_attributes() {
         Value::Bulk(text) | Value::Simple(text) | Value::Verbatim { text, .. } | Value::BigNumber(text) => Ok(text),

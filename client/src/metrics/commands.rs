@@ -12,7 +12,7 @@ use super::{
     histogram::{Histogram, HistogramSnapshot},
 };
 
-/// The index of all commands that are not in the command table.
+/// The counter index that is shared by all commands which are not in the command table.
 const UNKNOWN_COMMAND_INDEX: usize = command::COUNT;
 
 /// The counters of one node. Recording a request takes two atomic additions.

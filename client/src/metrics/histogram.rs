@@ -72,8 +72,8 @@ impl HistogramSnapshot {
         BUCKET_ENDS_US.into_iter().map(Some).chain([None]).zip(self.counts)
     }
 
-    /// Returns the latency below which this share of all latencies lies, from 0 to 1. The value is interpolated within
-    /// its bucket. Returns `None` if there are no latencies.
+    /// Returns the latency at a quantile from 0 to 1, such as 0.99 for the 99th percentile. The value is interpolated
+    /// within its bucket. Returns `None` if there are no latencies.
     #[must_use]
     pub fn quantile(&self, quantile: f64) -> Option<Duration> {
         let rank = (self.count() as f64 * quantile.clamp(0.0, 1.0)).max(1.0);

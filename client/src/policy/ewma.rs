@@ -40,8 +40,7 @@ impl Ewma {
         self.state.map(|(average, _)| average)
     }
 
-    /// Returns the average at this time. It decreases without samples, so that a node that was slow gets requests
-    /// again.
+    /// Returns the average at `now`. It decays while no samples arrive, so that a once slow node gets requests again.
     #[must_use]
     pub(crate) fn value_at(&self, now: Instant) -> Option<f64> {
         let (average, then) = self.state?;

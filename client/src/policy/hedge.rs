@@ -17,8 +17,8 @@ pub struct HedgeConfig {
 }
 
 impl HedgeConfig {
-    /// Sets the share of the node's recent reads that must have been faster before a read is sent again. From 0.5 to
-    /// below 1. Default 0.95.
+    /// Sets the latency quantile after which a read is also sent to a second node. With the default, 0.95, the read
+    /// must take longer than 95 % of the node's recent reads. From 0.5 to below 1.
     #[must_use]
     pub fn with_quantile(mut self, quantile: f64) -> Self {
         self.quantile = quantile;
@@ -70,7 +70,7 @@ pub(crate) enum RaceWinner<T> {
 }
 
 impl<T> RaceWinner<T> {
-    /// Returns the result, independent of its source.
+    /// Returns the result, whichever of the two requests has won.
     pub(crate) fn into_inner(self) -> T {
         match self {
             Self::First(answer) | Self::Hedge(answer) => answer,

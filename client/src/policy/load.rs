@@ -34,7 +34,8 @@ struct Estimators {
 }
 
 impl NodeLoad {
-    /// Creates an empty measurement. `hedge_quantile` is the quantile for hedged reads.
+    /// Starts without samples. A read that is slower than the latency quantile `hedge_quantile` may also be sent to a
+    /// second node.
     #[must_use]
     pub(crate) fn new(hedge_quantile: f64) -> Self {
         let estimators =
@@ -71,14 +72,14 @@ impl NodeLoad {
         self.outstanding.load(Ordering::Relaxed)
     }
 
-    /// Returns the average latency. It decreases without replies, so that a node that was slow gets requests again.
+    /// Returns the average latency. It decays while no replies arrive, so that a once slow node gets requests again.
     #[must_use]
     pub(crate) fn latency_at(&self, now: Instant) -> Option<Duration> {
         let average_ns = self.estimators.lock().average_ns.value_at(now)?;
         Some(Duration::from_nanos(average_ns as u64))
     }
 
-    /// Returns the quantile of the latencies, or `None` before there are enough replies.
+    /// Returns the latency quantile beyond which a read is hedged, or `None` before there are enough replies.
     #[must_use]
     pub(crate) fn latency_quantile(&self) -> Option<Duration> {
         let quantile_ns = self.quantile_ns.load(Ordering::Relaxed);

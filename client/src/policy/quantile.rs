@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Each power of two is split into 2^3 buckets, so the quantile is off by at most an eighth.
 const SUB_BUCKET_BITS: u32 = 3;
 const SUB_BUCKETS: usize = 1 << SUB_BUCKET_BITS;
-/// The number of powers of two with buckets of their own: up to 2²⁶ µs, about a minute.
+/// The histogram distinguishes latencies up to 2²⁶ µs, about a minute.
 const LATENCY_US_LOG2_MAX: usize = 26;
 const BUCKETS: usize = SUB_BUCKETS * (LATENCY_US_LOG2_MAX - 1);
 /// At this many samples all counts are halved, so that old samples lose weight.

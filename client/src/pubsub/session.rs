@@ -210,7 +210,8 @@ impl Session {
         write(stream, &cmd).await
     }
 
-    /// Tells the application of a reconnect once no channel can miss a message any more.
+    /// Counts a channel that the node has confirmed or refused after a reconnect. After the last channel, sends
+    /// `Resubscribed` to the application.
     async fn count_confirmation(&mut self) -> Result<(), DisconnectReason> {
         let is_last = self.unconfirmed == 1;
         self.unconfirmed = self.unconfirmed.saturating_sub(1);

@@ -79,7 +79,7 @@ impl ToArg for f64 {
 
 impl ToArg for f32 {
     fn write_to(&self, cmd: &mut Cmd) {
-        // The shortest decimal form of the `f32`. As an `f64`, 0.1 would become 0.10000000149011612.
+        // Format the `f32` directly. Converted to `f64` first, 0.1 would be sent as 0.10000000149011612.
         let text = self.to_string();
         cmd.push(text.as_bytes());
     }

@@ -37,8 +37,8 @@ pub struct Cmd {
 #[cfg_attr(not(feature = "cache"), allow(dead_code))]
 pub(crate) enum Purpose {
     Application,
-    /// A command of a `cache::Table`. It never goes to a replica. It is always safe to resend: that costs a miss at
-    /// most.
+    /// A command of a `cache::Table`. It never goes to a replica. It is always safe to resend: running it twice causes
+    /// a cache miss at worst.
     Table,
     /// A `cache::Table`'s invalidation. It uses a separate connection, because its reply waits for a replica and would
     /// delay reads. It is always safe to resend.
@@ -220,7 +220,7 @@ impl Cmd {
         self.table_index().map(command::spec)
     }
 
-    /// Returns when the command may be sent again after an attempt with an unknown outcome.
+    /// Returns the condition under which the command may be resent after an attempt with an unknown outcome.
     pub(crate) fn resend_rule(&self) -> ResendRule {
         let Some(spec) = self.spec() else {
             return ResendRule::Never;

@@ -106,8 +106,8 @@ impl Cmd {
 
     /// Returns an error for commands that would change the state of a shared connection.
     pub(crate) fn check_safe_on_shared_connection(&self) -> Result<(), RequestError> {
-        // Accept unknown and single-key commands at once. No single-key command changes the connection; WATCH takes
-        // several.
+        // Fast path for unknown and single-key commands. No single-key command changes the connection's state. WATCH
+        // does, but it counts as a multi-key command.
         if self.parent_spec().is_none_or(|spec| spec.single_key) {
             return Ok(());
         }

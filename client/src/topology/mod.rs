@@ -34,7 +34,8 @@ use crate::policy::{Admission, BreakerConfig, CircuitBreaker, NodeLoad};
 pub(crate) struct NodeLink {
     pub(crate) addr: HostPort,
     conns: Box<[Conn]>,
-    /// For requests that would delay others: long ones, and invalidations. Established on first use.
+    /// A separate connection for requests that would delay others: large ones, and cache invalidations. It is
+    /// established on first use.
     side_conn: Conn,
     next: AtomicUsize,
     /// Whether a slot table has ever named this address.
@@ -82,12 +83,13 @@ impl NodeLink {
         self.conns.iter().all(Conn::is_backing_off)
     }
 
-    /// Whether the last attempts to connect have failed.
+    /// Whether the last attempt to connect has failed for each connection in `conns`.
     fn last_connects_failed(&self) -> bool {
         self.conns.iter().all(Conn::last_connect_failed)
     }
 
-    /// Whether the node did not reply recently. Other nodes should then serve its requests if possible.
+    /// Whether the circuit breaker refuses a request, because the node did not reply recently. Another node should then
+    /// serve it. If the breaker is half open, a result of `false` uses up one of its probes.
     #[inline]
     pub(crate) fn is_blocked_by_breaker(&self) -> bool {
         !self.breaker.is_closed_relaxed() && matches!(self.breaker.admit(Instant::now()), Admission::Refuse { .. })
@@ -119,7 +121,7 @@ pub(crate) struct ReadNode<'a> {
     pub(crate) is_owner: bool,
 }
 
-/// The value for a slot without an owner.
+/// Marks a slot without an owner in `Topology::owners`.
 const NO_OWNER: u16 = u16::MAX;
 
 /// A snapshot of the slot table.
@@ -169,8 +171,9 @@ impl Topology {
     ) -> Self {
         let mut nodes: Vec<Arc<NodeLink>> = Vec::new();
         let mut traits: Vec<ListedNode> = Vec::new();
-        // Returns a node's index in `nodes`, adding it if new. CLUSTER SLOTS lists a Rondache node with one port as
-        // owner and a read-only one as replica. Owners are added first, so that the writable port is kept.
+        // Returns a node's index in `nodes`, and adds the node if it is new. CLUSTER SLOTS lists a Rondache node under
+        // two ports: a writable one where it is the owner, and a read-only one where it is a replica. Owners are added
+        // first, so that the writable port is kept.
         let mut place = |listed: &ListedNode| {
             let is_same = |known: &ListedNode| {
                 known.addr == listed.addr || known.main_port.is_some() && known.main_addr() == listed.main_addr()
@@ -213,7 +216,7 @@ impl Topology {
         self.nodes.get(usize::from(place))
     }
 
-    /// Returns the indexes of a slot's replicas.
+    /// Returns the indexes in `nodes` of a slot's replicas.
     fn replicas(&self, slot: u16) -> impl Iterator<Item = u16> {
         let group = self.replicas_of.get(usize::from(slot)).and_then(|place| self.replicas.get(usize::from(*place)));
         group.into_iter().flatten().copied()

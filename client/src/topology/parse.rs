@@ -18,7 +18,7 @@ pub(crate) struct SlotRange {
 /// A node in the reply of CLUSTER SLOTS.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ListedNode {
-    /// The address that the node is listed with, which serves only the node's own slots.
+    /// The address that CLUSTER SLOTS lists. Unlike the main port, it serves only the node's own slots.
     pub(crate) addr: HostPort,
     /// The port that serves every key, if the node has one.
     pub(crate) main_port: Option<u16>,
@@ -58,7 +58,7 @@ pub(crate) fn parse_slot_ranges(reply: &Value, asked: &HostPort) -> Option<Vec<S
         }
         ranges.push(range);
     }
-    // If no entry is valid, the reply is not from a cluster.
+    // If there are entries but none is valid, the reply is not a slot table.
     (entries.is_empty() || !ranges.is_empty()).then_some(ranges)
 }
 

@@ -38,13 +38,13 @@ impl ConnectionObserver for RefreshTrigger {
 impl RefreshTrigger {
     /// Requests a refresh.
     pub(crate) fn request(&self) {
-        // Load before swapping, so that repeated requests do not write to the shared cache line.
+        // Load before swapping: once a refresh is requested, further callers only read the shared cache line.
         if !self.is_wanted.load(Ordering::Relaxed) && !self.is_wanted.swap(true, Ordering::Relaxed) {
             self.wanted.notify_one();
         }
     }
 
-    /// Waits for a request, at most for this time.
+    /// Waits until a refresh is requested, at most for `limit`.
     pub(crate) async fn wait_for_request(&self, limit: Duration) {
         let _ = timeout(limit, self.wanted.notified()).await;
         self.is_wanted.store(false, Ordering::Relaxed);

@@ -56,7 +56,7 @@ impl NodeRegistry {
         link
     }
 
-    /// Forgets all nodes. Their connections are closed when the last call has ended.
+    /// Forgets all nodes. A node's connections close once no topology and no running call uses it any more.
     pub(crate) fn clear(&self) {
         self.links.lock().clear();
     }

@@ -111,8 +111,8 @@ async fn a_silent_attempt_is_repeated_if_that_is_safe() {
     let builder =
         node.client_builder().attempt_timeout(Duration::from_millis(50)).silence_max(Duration::from_millis(80));
     let client = builder.build().await.expect("a node");
-    // The first attempt gets no reply, so the reply to the second one is taken for the first. The connection then ends,
-    // and the third attempt uses a new one.
+    // The node ignores the first attempt, so the client matches the second attempt's reply to the abandoned first one.
+    // The node then closes the connection, and the third attempt succeeds on a new connection.
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
     assert_eq!(node.command_count(), 3);
 }

@@ -89,7 +89,7 @@ impl SpanCollector {
     }
 }
 
-/// A node that replies as if it had a single string. It never replies to BLPOP.
+/// Starts a node with fixed replies to SET, HSET, INCR (an error), MULTI and EXEC. It never replies to BLPOP.
 async fn start_mock_node() -> MockNode {
     MockNode::start(|words| match words[0].as_str() {
         "SET" | "MULTI" => MockAction::reply("+OK\r\n"),

@@ -1,8 +1,8 @@
 //! Several processes read and change an origin at random, through connections that stall and break.
 //!
-//! Each row has a version, and a page is made from the table of rows. No call may get a version older than the last
-//! one whose invalidation had returned when the call began. The seed fixes the choices, but not the sockets' timing.
-//! `TEST_SEED` repeats one, and `TEST_SEEDS` sets their number.
+//! Each row of the origin has a version. The table `rows` caches it, and the table `pages` loads from `rows`. Once the
+//! invalidation of a version has returned, no later call may get an older version. The seed fixes the choices, but not
+//! the sockets' timing. `TEST_SEED` sets the first seed, and `TEST_SEEDS` the number of seeds.
 
 use std::sync::Arc;
 

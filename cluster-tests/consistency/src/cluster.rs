@@ -90,7 +90,7 @@ impl Fault {
 #[derive(Clone, Debug)]
 pub(crate) struct FaultTimeline {
     pub(crate) fault: Fault,
-    /// The machine that a kill, freeze, partition, step of the clock or leave concerns.
+    /// The machine that the fault hits, if the fault is a kill, freeze, partition, clock jump or leave.
     pub(crate) victim: usize,
     /// The times just before and just after the fault was injected.
     pub(crate) onset: Range<Duration>,

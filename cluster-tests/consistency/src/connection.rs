@@ -1,4 +1,4 @@
-//! A client's connection. It sends no request twice, and survives the end of its node.
+//! A client's connection. It never retries a request. If its node dies, it returns an error instead of panicking.
 
 use std::{
     io::{self, ErrorKind, Write},

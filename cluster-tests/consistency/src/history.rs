@@ -95,7 +95,7 @@ impl Model for SingleServerModel {
     }
 }
 
-/// Asks Porcupine whether a history is linearizable. `Unknown`: it did not finish in time.
+/// Checks a history with the linearizability checker Porcupine. Returns `Unknown` after `CHECK_TIMEOUT`.
 pub(crate) fn check_linearizable(history: &[Request]) -> CheckResult {
     let matters = |request: &&Request| match request.outcome {
         Outcome::Reply(_) => true,

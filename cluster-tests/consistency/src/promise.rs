@@ -21,9 +21,9 @@ const MINORITY_WRITE_WINDOW_MAX: Duration = Duration::from_secs(3);
 pub(crate) enum Promise {
     /// No acknowledged write is lost (rows 1, 2 and 5 of "What can be lost" in docs/guarantees.md).
     NothingLost,
-    /// Only writes from just before the owner failed may be lost (row 1 of that table, with `write-acks 0`).
+    /// Only writes from just before the owner failed may be lost (row 1 of "What can be lost", with `write-acks 0`).
     LastMoment,
-    /// Writes may be lost, but no outdated value remains: row 4, and row 5 with `write-acks 0`.
+    /// Writes may be lost, but no outdated value remains ("What can be lost": row 4, and row 5 with `write-acks 0`).
     NoLie,
 }
 

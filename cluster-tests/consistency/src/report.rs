@@ -24,7 +24,7 @@ const LEFT_MARGIN_PX: u32 = 60;
 const PLOT_WIDTH_PX: u32 = 820;
 const PANEL_HEIGHT_PX: u32 = 160;
 const PLOT_HEIGHT_PX: u32 = 100;
-/// The width of the time span that one point of a line stands for.
+/// The horizontal resolution of the plot: the requests within this width are combined into one point.
 const PIXELS_PER_POINT: u32 = 4;
 
 /// The recorded histories of one fault, and the results of checking them.

@@ -21,7 +21,7 @@ const NIL: Outcome = Outcome::Reply(None);
 const ONE: Outcome = Outcome::Reply(Some(1));
 const TWO: Outcome = Outcome::Reply(Some(2));
 
-/// Request `n` is sent to machine 0 in second `n`, and takes a millisecond.
+/// Builds a history in which step `n` is sent to machine 0 in second `n`, and takes a millisecond.
 fn record(workload: Workload, steps: &[(Command, Outcome)]) -> KeyHistory {
     let request = |(&(command, outcome), second)| {
         let sent = Duration::from_secs(second);
@@ -31,7 +31,7 @@ fn record(workload: Workload, steps: &[(Command, Outcome)]) -> KeyHistory {
     KeyHistory { key: String::new(), workload, history, stale_copies: 0, delay: Duration::ZERO }
 }
 
-/// A fault of machine 0 that lasts for a time.
+/// A fault that hits machine 0 at `from_ms`, and is repaired at `to_ms`.
 fn event(fault: Fault, from_ms: u64, to_ms: u64) -> FaultTimeline {
     let [from, to] = [from_ms, to_ms].map(Duration::from_millis);
     FaultTimeline { fault, victim: 0, onset: from..from, repair: to, calm: to }

@@ -18,7 +18,7 @@ use crate::{
     history::{Command, Outcome, Request},
 };
 
-/// The number of keys per workload in a round. It equals the number of whole databases.
+/// The number of keys per workload in a round. With `has_whole_databases`, key `n` is in database `8 + n`.
 pub(crate) const KEYS_PER_WORKLOAD: usize = 8;
 const TICK: Duration = Duration::from_millis(250);
 /// The `LEASE` of the shield's rule.
@@ -84,7 +84,7 @@ pub(crate) struct KeyHistory {
     pub(crate) history: Vec<Request>,
     /// The number of caches that hold an outdated value at the end.
     pub(crate) stale_copies: usize,
-    /// The longest time by which a client woke up too late. It shows whether the machine was overloaded.
+    /// The longest time by which a client overslept its tick. A large value means that the test host was overloaded.
     pub(crate) delay: Duration,
 }
 
@@ -96,7 +96,8 @@ struct KeyUnderTest<'a> {
     /// The source of unique values. In cache-aside workloads it stands for the database row, and counts the row's
     /// updates.
     version: AtomicU64,
-    /// The last version whose `DEL` was acknowledged. Any client repeats a `DEL` that has failed.
+    /// The newest version of the row for which the cached key's `DEL` was acknowledged. While it is behind `version`,
+    /// clients repeat the `DEL` instead of reading.
     deleted_version: AtomicU64,
 }
 
@@ -111,7 +112,7 @@ struct Client<'a> {
     delay: Duration,
 }
 
-/// Runs the clients of one key until the round is over, and then reads what is left.
+/// Runs the clients of one key until the round is over, and then reads the key's final value.
 pub(crate) fn run(stage: &RoundContext, round: &str, workload: Workload, number: usize, mut rng: Rng) -> KeyHistory {
     let name = format!("{workload:?}:{round}:{number}");
     let key = &KeyUnderTest { stage, name, workload, number, version: 0.into(), deleted_version: 0.into() };
@@ -161,7 +162,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Returns false while the machine has no node.
+    /// Opens a connection unless one is open. Returns `false` if that fails, such as while the machine has no node.
     fn connect(&mut self) -> bool {
         let KeyUnderTest { stage, workload, number, .. } = *self.key;
         if !self.connection.as_mut().is_some_and(Connection::poll_invalidations) {
@@ -232,7 +233,7 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// Returns the key's last value. A queue is emptied.
+    /// Returns the key's final value. For a queue, pops all remaining jobs to record them, and returns `None`.
     fn read_final_value(&mut self) -> Option<u64> {
         let command = if self.key.workload == Workload::Queue { Command::Pop } else { Command::Get };
         for _ in 0..=2 * self.key.version.load(SeqCst) {

@@ -1,4 +1,4 @@
-//! Helpers for commands that are written as lines.
+//! Sends commands through redis-rs. Each command is given as one line of text, such as `SET key value`.
 
 use std::time::Instant;
 

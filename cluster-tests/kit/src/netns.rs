@@ -80,7 +80,7 @@ impl Network {
         self.host_addr(250)
     }
 
-    /// Replaces a machine's address. The machine must not have a node.
+    /// Gives a machine another IP address. No node may be running on the machine.
     ///
     /// # Errors
     /// `ip` fails.

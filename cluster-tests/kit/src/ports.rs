@@ -19,8 +19,8 @@ const FIRST_CLIENT_PORT: u16 = 20_500;
 /// The number of client ports to try. More would overlap with the other ports.
 const CANDIDATE_PORTS: u16 = 480;
 
-/// A client port whose other ports are free, too. Another process may take one before it is used. Then the node reports
-/// an error.
+/// Returns a free client port for which the redirect, admin, replica and bus ports are free, too. The ports are not
+/// reserved: if another process takes one first, the node reports an error.
 ///
 /// # Panics
 /// If no port is free.

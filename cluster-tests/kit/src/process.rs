@@ -32,7 +32,7 @@ pub struct NodeProcess {
     addr: SocketAddr,
     /// Contains the files that the node needs after a restart, and its log.
     dir: TempDir,
-    /// The program of the node's next start.
+    /// The binary that `start_again` runs. A test changes it to upgrade the node.
     pub program: PathBuf,
 }
 
@@ -128,7 +128,7 @@ impl NodeProcess {
         (self.child, self.addr) = (spawn(Command::new(&self.program), addr, arguments, self.dir.path()), addr);
     }
 
-    /// As [`NodeProcess::start_again`], with a command as for [`NodeProcess::start_with`].
+    /// As [`NodeProcess::start_again`], but runs `command`, which must exec the node's binary.
     pub fn start_again_with(&mut self, command: Command, arguments: &[String]) {
         self.child = spawn(command, self.addr, arguments, self.dir.path());
     }
@@ -213,7 +213,7 @@ impl NodeProcess {
         self.signal(Signal::TERM);
     }
 
-    /// Sends SIGHUP, and waits until the node has read its configuration again. Returns the lines of the log since.
+    /// Sends SIGHUP, and waits until the node has reloaded its configuration. Returns what it logged meanwhile.
     pub fn reload_config(&mut self) -> String {
         let len = self.log().len();
         self.signal(Signal::HUP);
@@ -349,7 +349,7 @@ pub fn wait_until_slot_tables_agree(nodes: &mut [NodeProcess]) {
     });
 }
 
-/// The port for clients in a node's log, once its line is complete.
+/// Parses the client port from the log line "ready to accept connections". `None`: that line is not complete yet.
 fn logged_port(log: &str) -> Option<u16> {
     let (line, _) = log.split_once("ready to accept connections on 127.0.0.1:")?.1.split_once('\n')?;
     line.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
@@ -483,7 +483,7 @@ impl ClusterProcess {
         }
     }
 
-    /// The addresses for clients of some nodes.
+    /// The client addresses of the nodes with these indexes.
     #[must_use]
     pub fn addrs(&self, nodes: &[usize]) -> Vec<SocketAddr> {
         nodes.iter().map(|&node| self.nodes[node].addr()).collect()

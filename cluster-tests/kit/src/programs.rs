@@ -30,7 +30,7 @@ pub fn python_with(module: &str) -> Option<PathBuf> {
     }
 }
 
-/// Prints that something is missing, so that the test is skipped.
+/// Prints that the test is skipped because `what` is missing. Always returns `None`, for the caller to pass on.
 ///
 /// # Panics
 /// If `TEST_REQUIRE_CLIENTS=1` forbids skipping.

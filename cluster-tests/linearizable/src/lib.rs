@@ -23,7 +23,7 @@ pub enum Action {
     IncrementUnseen,
     /// DEL, and whether the key existed.
     Delete(bool),
-    /// DEL whose reply is unknown, or one of several keys whose results were not reported separately.
+    /// DEL for which it is unknown whether the key existed: there was no reply, or only a total for several keys.
     DeleteUnseen,
 }
 
@@ -60,7 +60,7 @@ pub struct Operation {
     pub returned: Option<Duration>,
 }
 
-/// The most operations on one key that may be in flight at once. One that never got a reply counts for ever.
+/// The most operations on one key that may be in flight at once. An operation without a reply stays in flight for ever.
 pub const PENDING_OPERATIONS_MAX: usize = u64::BITS as usize;
 
 /// The first operation that is impossible in every order.
@@ -76,7 +76,8 @@ struct PendingOperation<'h> {
     operation: &'h Operation,
     /// The operation's bit in a `SearchState`.
     bit: u64,
-    /// The bits of earlier writes of the same client that have not returned either.
+    /// The `SearchState` bits of the same client's earlier writes that are still in flight. They must take effect
+    /// first.
     behind: u64,
 }
 

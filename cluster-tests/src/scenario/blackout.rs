@@ -18,7 +18,7 @@ pub struct RestartResult {
     pub order: [usize; 3],
     /// Whether each node served before the next was started.
     pub is_one_by_one: bool,
-    /// How long after the last start all agreed on one cluster.
+    /// The time from the last node's start until all nodes agreed on one cluster.
     pub agreed_after: Duration,
     /// Whether the cluster has the same id as before.
     pub is_same: bool,

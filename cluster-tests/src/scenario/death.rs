@@ -45,7 +45,7 @@ impl Default for Plan {
 pub struct Report {
     /// The results of the survivors' clients.
     pub seen: ClientResults,
-    /// Keys that were written more than a second before, and are missing or changed.
+    /// The number of keys that were written more than a second before the failure, and are missing or changed.
     pub keys_lost: u64,
     /// Writes that were acknowledged during the event, and then lost. There must be none with `write-acks 1`.
     pub differences: Vec<String>,

@@ -1,4 +1,4 @@
-//! Events in a cluster. Each function returns its result, and the caller judges it.
+//! Scenarios such as a node's death or a rolling restart. Each returns a report, which the caller checks or prints.
 
 pub mod blackout;
 pub mod change;

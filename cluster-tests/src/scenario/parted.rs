@@ -26,9 +26,9 @@ const BLPOP_TIMEOUT_S: &str = "0.5";
 pub struct Report {
     /// The results of all nodes' clients.
     pub seen: ClientResults,
-    /// How long each BLPOP took. It was sent to one of the two nodes, for a key that the other owns.
+    /// How long each BLPOP took. It was sent to one of the two disconnected nodes, for a key that the other owns.
     pub waited: Vec<Duration>,
-    /// Keys from before that are missing or changed at the end.
+    /// The number of keys that were written before the link was cut, and are missing or changed at the end.
     pub keys_lost: u64,
     /// Acknowledged writes that were lost.
     pub differences: Vec<String>,

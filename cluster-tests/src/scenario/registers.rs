@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 
 use crate::wire::{Conn, WireError};
 
-/// Few enough that the clients use the same keys at the same time, and enough that some of their slots move.
+/// The number of keys: so few that clients use the same key at the same time, but enough that some keys' slots move.
 const KEYS: usize = 24;
 const CLIENTS: usize = 8;
 

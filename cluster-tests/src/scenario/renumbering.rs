@@ -28,7 +28,7 @@ pub struct Report {
     pub seen: ClientResults,
     /// The number of slots that the node owns at its new address, as another node sees it.
     pub slots_owned: u64,
-    /// Keys from before that are missing or changed, read through the node at its new address.
+    /// The number of keys from before the node's death that are missing or changed, read through its new address.
     pub keys_lost: u64,
 }
 
@@ -72,7 +72,7 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
     Ok(Report { seen, slots_owned, keys_lost })
 }
 
-/// The number of slots that the node at `of` owns, as another node sees it.
+/// The number of slots that the member with the address `of` owns, according to `node`.
 fn slots_owned(node: &NodeProcess, of: SocketAddr) -> io::Result<u64> {
     let (_, body) = node.admin_get("/cluster")?;
     let status: serde_json::Value = serde_json::from_str(&body)?;

@@ -41,7 +41,7 @@ pub struct Report {
     pub left_after: Vec<Duration>,
     /// For each node, how long after SIGTERM it had returned and owned its share.
     pub back_after: Vec<Duration>,
-    /// Keys from before that are missing or changed at the end.
+    /// The number of keys that were written before the first restart, and are missing or changed at the end.
     pub keys_lost: u64,
     /// Acknowledged writes that were lost.
     pub differences: Vec<String>,

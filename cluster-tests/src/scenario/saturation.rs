@@ -22,7 +22,7 @@ const CLIENTS_PER_PROCESSOR: usize = 4;
 /// Counters that grow when nodes suspect each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SuspicionCounters {
-    /// Changes in the nodes' views of each other. A suspicion is one, and its end another.
+    /// How often a node's view of the members changed. A suspicion counts twice: when it begins, and when it ends.
     pub view_changes: u64,
     /// Failovers of slots.
     pub takeovers: u64,

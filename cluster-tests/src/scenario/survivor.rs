@@ -9,7 +9,7 @@ use super::{find_key_owned_by, key};
 use crate::wire::{Conn, WireError};
 
 const KEYS: u64 = 200;
-/// Longer than the scenario's connections wait for a reply.
+/// Longer than the clients' `IO_TIMEOUT`, so that a command that waits instead of being refused fails the test.
 const REQUEST_DEADLINE: &str = "60s";
 
 /// The result.
@@ -21,7 +21,7 @@ pub struct Report {
     /// Commands that write, or that use keys of the dead nodes, with the replies at the main port and at the redirect
     /// port.
     pub refused: Vec<(String, String)>,
-    /// The longest duration of these commands.
+    /// The longest time that a command in `refused` waited for its reply.
     pub slowest: Duration,
     /// The reply to a read of one of the survivor's own keys.
     pub own_read: String,
@@ -106,7 +106,8 @@ async fn record_refusal(conn: &mut Conn, command: &str, report: &mut Report) -> 
     Ok(())
 }
 
-/// Sends a transaction that must be refused, either its command or EXEC.
+/// Sends a transaction with one SET, and records the reply that should refuse it: EXEC's if the SET was queued,
+/// otherwise the SET's.
 async fn record_transaction_refusal(conn: &mut Conn, key: &str, report: &mut Report) -> Result<(), WireError> {
     query_text(conn, "MULTI").await?;
     let command = format!("SET {key} v");

@@ -76,7 +76,7 @@ pub struct Report {
     pub moved: usize,
     /// The number of blocked clients of surviving nodes. The same number of elements was pushed.
     pub waited: usize,
-    /// The number of these clients that got an element.
+    /// The number of blocked clients of surviving nodes that got an element.
     pub served: usize,
     /// Elements that two clients got.
     pub twice: Vec<String>,
@@ -94,8 +94,8 @@ impl Report {
     }
 }
 
-/// Runs the events one after the other with three nodes, each with clients that are blocked before. Stops after the
-/// first event that clients have noticed.
+/// Applies the changes in turn to a cluster of three nodes, and blocks new clients before each change. Stops after the
+/// first change in which a client did not get exactly one element.
 ///
 /// # Errors
 /// A node that should serve requests does not.
@@ -231,7 +231,7 @@ async fn owners(cluster: &mut ClusterProcess) -> Result<Vec<Option<usize>>, Wire
     Ok(owners)
 }
 
-/// Pushes one element with each number to each key, through one node after the other.
+/// For each of `numbers`, pushes the element `key/number` to every key. Uses the connections round-robin.
 async fn push_to_all_keys(conns: &mut [Conn], numbers: std::ops::Range<usize>) -> Result<(), WireError> {
     let mut pace = interval(PUSH_INTERVAL);
     for (turn, (number, key)) in numbers.flat_map(|number| keys().map(move |key| (number, key))).enumerate() {

@@ -42,7 +42,7 @@ fn run_cli(line: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-/// Redis 8.8 and Valkey 9.1, each with its `--format`.
+/// The paths of Redis 8.8 and Valkey 9.1, if installed, each with the `--format` value for the RDB files that it reads.
 fn reference_servers() -> Vec<(PathBuf, &'static str)> {
     let redis =
         std::env::var_os("TEST_REDIS_SERVER").map(PathBuf::from).or_else(|| programs::skip_for_missing("Redis 8"));
@@ -52,7 +52,7 @@ fn reference_servers() -> Vec<(PathBuf, &'static str)> {
         .collect()
 }
 
-/// A program that takes Redis's flags. It is killed when the value is dropped.
+/// A server process that was started with the flags of `redis-server`. It is killed when the value is dropped.
 struct ServerProcess {
     child: Child,
     addr: SocketAddr,
@@ -110,7 +110,7 @@ impl Drop for ServerProcess {
     }
 }
 
-/// Rondache under the name `redis-server`, and the directory of that link.
+/// Creates a symlink `redis-server` to the Rondache binary. Returns its path, and the directory that holds it.
 fn symlink_as_redis_server() -> (PathBuf, TempDir) {
     let dir = TempDir::new().expect("a directory");
     std::os::unix::fs::symlink(binary(), dir.path().join("redis-server")).expect("a link");

@@ -88,7 +88,7 @@ fn with_concurrent_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R)
     })
 }
 
-/// Waits until the short TTLs of [`random_write`] have passed, so that two reads of a hash give the same.
+/// Waits until the short TTLs of [`random_write`] have passed, so that nothing expires while data is compared.
 fn let_short_ttls_pass(wire: &mut Wire) {
     wire.assert_reply("SET marker v PX 300", "+OK|");
     wait_until("it has expired", || wire.query_text("EXISTS marker") == "0");

@@ -167,7 +167,7 @@ fn cluster_that_is_stopped_under_writes_has_every_acknowledged_one() {
         }
         cluster.wait_settled(back.len());
         let (count, mut wire) = (acknowledged.into_inner(), cluster.nodes[2].connect_raw());
-        // The write after the last acknowledged one may have run.
+        // Do not check the key `deleted + 1`: its deletion may have run without being acknowledged.
         let deleted = (count - 2) / 4;
         (0..=deleted).for_each(|key| wire.assert_reply(&format!("EXISTS w{round}:{key}"), ":0|"));
         (deleted + 2..count / 2).for_each(|key| wire.assert_reply(&format!("EXISTS w{round}:{key}"), ":1|"));
@@ -222,7 +222,7 @@ fn joining_node_leaves_the_files_of_its_seed_that_has_not_started_yet() {
 fn run_in_the_same_folder_without_dir_leaves_no_outdated_snapshot() {
     let mut cluster = start_filled_cluster(1, &[]);
     stop(&mut cluster, &[0]);
-    // The arguments are `--dir DIR --listen ADDRESS`.
+    // The shell gets `--dir DIR --listen ADDRESS`. It changes into DIR, and starts the node without `--dir`.
     let mut without_dir = Command::new("sh");
     without_dir.args(["-c", r#"cd "$2" && exec "$0" "$3" "$4""#]).arg(binary());
     cluster.nodes[0].start_again_with(without_dir, &[]);

@@ -16,7 +16,7 @@ use super::{
 
 const SCRIPT: &str = include_str!("redis_py_death.py");
 
-/// Keys that were written well before the death.
+/// The number of keys that are written well before the node is killed.
 const KEYS: u32 = 300;
 
 /// redis-py clients of the surviving nodes.

@@ -15,7 +15,7 @@ const IOREDIS_READER_JS: &str = include_str!("ioredis.js");
 const NODE_REDIS_READER_JS: &str = include_str!("node_redis.js");
 const IOREDIS_LUA_TEST_JS: &str = include_str!("ioredis_scripts.js");
 
-/// Node.js with a package from the folder in `TEST_NODE_MODULES`.
+/// A command that runs Node.js with the packages in `TEST_NODE_MODULES`. `None`: Node.js or `package` is missing.
 pub(crate) fn node_js_with(package: &str) -> Option<Command> {
     let modules = env::var_os("TEST_NODE_MODULES").map(PathBuf::from).filter(|modules| modules.join(package).is_dir());
     let Some(modules) = modules else {

@@ -7,7 +7,7 @@ use rondache_test_kit::process::SETTLE_TIMEOUT;
 
 use super::shared;
 
-/// A runtime for this client's connections, which die with it.
+/// Creates a Tokio runtime for redis-rs. Keep it alive as long as the connections that were opened in it.
 pub(crate) fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime")
 }

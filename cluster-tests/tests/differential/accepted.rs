@@ -4,7 +4,7 @@ use rondache_protocol::resp::value::Value;
 
 /// The accepted differences in Lua. Each entry has substrings of the call, of Valkey's result and of Rondache's result.
 const ACCEPTED_LUA_DIFFERENCES: &[(&str, &str, &str)] = &[
-    // Valkey's `pcall` returns a third value after an error that is a table, and calls `true` if it has no argument.
+    // Valkey's `pcall` returns an extra `nil` if the error is a table. Without arguments it tries to call a boolean.
     ("pcall(", "}, nil", "returns false, {"),
     ("pcall()", "attempt to call a boolean value", "value expected"),
     // Both servers refuse malformed input, but may report different errors or positions.
@@ -37,7 +37,7 @@ pub(crate) fn is_accepted_in_lua(call: &str, expected: &str, found: &str) -> boo
         .any(|parts| call.contains(parts.0) && expected.contains(parts.1) && found.contains(parts.2))
 }
 
-/// Rondache names the script or the function that failed, as Redis does. Valkey 9.1.0 leaves the name out.
+/// Removes the name of the failed script or function from an error. Rondache and Redis show it, Valkey 9.1.0 does not.
 pub(crate) fn without_script_name(error: &str) -> String {
     let parts = error.rsplit_once(" script: ").and_then(|(text, place)| Some((text, place.split_once(", on ")?.1)));
     parts.map_or_else(|| error.to_owned(), |(text, place)| format!("{text} script: on {place}"))

@@ -96,7 +96,7 @@ impl Application {
         let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
         for _ in lines.map_while(Result::ok).filter(|line| line == "midway") {
             midway();
-            // If the application has failed meanwhile, its status shows that.
+            // Ignore a failed write: if the application has died meanwhile, its exit status shows that.
             let _ = writeln!(child.stdin.as_mut().expect("its input is a pipe"));
         }
         let status = child.wait().expect("it ends");

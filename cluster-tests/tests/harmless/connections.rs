@@ -7,8 +7,8 @@ use rondache_test_kit::{
 
 use super::{assert_contains, eval, key_owned_by, three_nodes};
 
-/// Reads and then changes each of 30 keys, and checks the invalidations. An invalidation of all keys may replace that
-/// of a key, once for each node that starts to send invalidations.
+/// Reads and then changes each of 30 keys, and checks that the reader gets an invalidation each time. Up to two may be
+/// "invalidate all keys": each of the other two nodes causes one when it starts to report changes.
 fn assert_invalidated(options: &str, read: impl Fn(&mut Wire, &str)) {
     let nodes = three_nodes(&[]);
     let (mut reader, _) = Wire::connect_resp3(nodes[1].addr());

@@ -141,7 +141,7 @@ fn script_that_writes_without_end_is_stopped_by_the_memory_limit() {
 #[test]
 fn request_that_has_seen_two_owners_die_is_not_sent_to_a_third() {
     let mut cluster = ClusterProcess::start(3, &["--request-deadline", "60s", "--replicas", "2", "--threads", "2"]);
-    // The entry node owns nothing, so that it survives.
+    // Give the entry node no slots, because the test kills the key's owners.
     cluster.add_with(&["--weight", "0"]);
     cluster.wait_settled(4);
     let mut nodes = cluster.nodes;

@@ -137,8 +137,8 @@ fn numbers_may_be_given_as_strings() {
     assert_eq!(eval(&mut wire, "return (('aaa'):gsub('a', 'b', '2'))", "k"), "bba");
 }
 
-/// Unpatched Lua 5.1 hashes at most 32 bytes of a string. Strings that differ only elsewhere would collide, and be
-/// slow.
+/// Unpatched Lua 5.1 hashes at most 32 bytes of a string. Strings that differ only in the other bytes would collide in
+/// its string table, which makes creating them slow.
 #[test]
 fn similar_rows_take_no_longer_than_different_ones() {
     let (node, mut wire) = start_single_interpreter_node();

@@ -67,7 +67,7 @@ impl Cgroup {
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        // The cgroup may not have been created.
+        // Ignore the error: the cgroup may not have been created.
         let _ = fs::remove_dir(&self.0);
     }
 }

@@ -42,7 +42,7 @@ fn start_on(network: &Network, machine: usize, arguments: &str) -> NodeProcess {
     )
 }
 
-/// A cluster on the first machines.
+/// Starts a cluster with one node on each of the first `count` machines.
 fn start_cluster_on(network: &Network, count: usize, arguments: &str) -> Vec<NodeProcess> {
     let join = |machine| if machine == 0 { String::new() } else { format!("--join {}", network.addr(0)) };
     let mut nodes: Vec<_> =

@@ -7,7 +7,8 @@ use super::{
     count_existing_keys, fill, network_or_skip, run_doctor, start_cluster_on, wait_for_live_members, wait_for_log,
 };
 
-/// Drops some packets to the third of three nodes, and checks that the others serve all keys until the repair.
+/// Drops the packets to the third of three nodes that match the nftables `condition`. Checks that the other two nodes
+/// serve all keys, and that the third does again once the rule is removed.
 fn assert_failover_while_dropping(condition: &str) {
     let Some(network) = network_or_skip(3) else { return };
     let mut nodes = start_cluster_on(&network, 3, "--write-acks 1");

@@ -16,8 +16,8 @@ use super::{
     wait_for_log, words,
 };
 
-/// Three nodes start a cluster each, and clients write to all of them. `meet` gets a function that lets a node find the
-/// others.
+/// Checks that three one-node clusters, each with writes of its own, merge into the oldest. `meet` must bring them into
+/// contact: it gets a function that makes a given machine resolve the seed's name to all three nodes.
 fn assert_three_clusters_merge(meet: impl FnOnce(&mut [NodeProcess], &dyn Fn(usize))) {
     let Some(network) = network_or_skip(3) else { return };
     let all: Vec<IpAddr> = (0..3).map(|machine| network.addr(machine)).collect();

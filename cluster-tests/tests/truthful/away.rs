@@ -164,7 +164,8 @@ fn cache_that_was_filled_during_a_partition_is_invalidated() {
     run_on_keys(&machines.nodes[0], "MGET", 0..3_000, None);
     assert!((0..100).any(|key| caching.query_text(&format!("GET key:{key}")) == "old"));
     machines.heal(1);
-    // The client reads again at once, maybe before its node has given up the slots.
+    // The client reads right after the first invalidation, maybe before its node has given up the slots. If it gets old
+    // values, a second invalidation must follow.
     let all_are_invalid = "invalidate\r\n_\r\n";
     caching.read_until(all_are_invalid);
     let cached = caching.query_text(&(0..100).fold("MGET".to_owned(), |line, key| format!("{line} key:{key}")));
@@ -173,8 +174,8 @@ fn cache_that_was_filled_during_a_partition_is_invalidated() {
     }
 }
 
-/// Fills database 8 of three nodes, and freezes one after the other until it is taken for dead. Returns the longest time
-/// until the database took writes again after a node continued, and how many keys are left.
+/// Fills database 8 of three nodes. Then freezes each node in turn until it is declared dead, and thaws it. Returns the
+/// longest time from a thaw until the database accepted a write, and how many keys are left.
 fn fill_whole_database_and_freeze_each_node(arguments: &[&str], keys: usize, value: &str) -> (Duration, usize) {
     let mut cluster = ClusterProcess::start(3, &[arguments, &["--write-acks", "1"]].concat());
     wait_until_slot_tables_agree(&mut cluster.nodes);

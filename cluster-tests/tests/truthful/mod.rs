@@ -38,8 +38,8 @@ fn wait_for_live_members(node: &mut NodeProcess, live: usize) {
     });
 }
 
-/// One of two nodes is frozen while keys are deleted and replaced. It continues, and after `between` the other dies.
-/// Returns how many of these keys have their old values, and how many the new ones.
+/// Freezes one of two nodes while the other deletes and replaces keys. Then thaws it, calls `between`, and kills the
+/// other node. Returns how many of these keys have their old values at the survivor, and how many the new ones.
 fn freeze_one_and_kill_the_other(between: impl FnOnce(&mut [NodeProcess])) -> (usize, usize) {
     let mut cluster = ClusterProcess::start(2, &[]);
     wait_until_slot_tables_agree(&mut cluster.nodes);

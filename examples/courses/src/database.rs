@@ -112,7 +112,7 @@ impl Database {
         self.query(statement.to_owned(), vec![customer, course]).await.map(drop)
     }
 
-    /// Returns the reads that were requested since the last call, and the most queries that ran or waited at once.
+    /// Returns the number of reads since the last call, and the most queries that ran or waited at once in that time.
     pub(crate) fn take_reads_and_longest_queue(&self) -> (u64, u64) {
         (self.reads.swap(0, Relaxed), self.longest_queue.swap(self.queue.load(Relaxed), Relaxed))
     }

@@ -52,7 +52,7 @@ pub(crate) struct TrafficStats {
     pages: u64,
     failures: u64,
     is_shielded: bool,
-    /// The incident that began in this span.
+    /// The incident that began during the period of these counts.
     incident: Option<Incident>,
 }
 

@@ -158,13 +158,14 @@ impl ChangeList {
     }
 }
 
-/// When two owners of a slot reunite: the winner's keys that the loser has made stale. See [`ChangeList::outdated_by`].
+/// The keys that a slot's winning owner must delete after a partition, because the losing owner has changed them. See
+/// [`ChangeList::outdated_by`].
 #[derive(Debug, Default)]
 pub struct OutdatedKeys {
     /// The age in ms of the losing owner's latest change, by database and key hash. The hash is `None` for a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
-    /// As `theirs`, without partial edits and unknown changes. Only these make lists, sets, sorted sets and streams
-    /// stale.
+    /// The entries for changes that outdate a key of any type, in the format of `theirs`. Partial edits and "unknown
+    /// keys changed" are left out, because they must not delete a list, set, sorted set or stream.
     of_any_type: HashMap<(u8, Option<u64>), u32>,
     /// How many ms ago the winning owner last replaced or deleted each key.
     mine: HashMap<(u8, Option<u64>), u32>,

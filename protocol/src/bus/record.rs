@@ -81,7 +81,7 @@ pub fn first_complete(bytes: &[u8]) -> Option<&[u8]> {
     bytes.get(..HEAD_LEN + usize::from(u16::from_be_bytes(*head)))
 }
 
-/// The payload's length of a whole record.
+/// Returns the length of the decrypted payload of `record`, which must be complete.
 #[must_use]
 pub fn payload_len(record: &[u8]) -> usize {
     record.len().saturating_sub(HEAD_LEN + TAG_LEN)

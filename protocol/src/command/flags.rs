@@ -56,11 +56,13 @@ bitflags! {
         const IDEMPOTENT = 1 << 24;
         /// Reads or counts keys that its arguments do not name. A transaction that contains it locks all shards.
         const WHOLE_KEYSPACE = 1 << 25;
-        /// For tests. Runs only if the node's settings allow it.
+        /// A command for tests (DEBUG). It runs only if the node's settings allow it.
         const PROTECTED = 1 << 26;
-        /// Runs other commands: scripts and functions. Such a command counts as a write, unlike in Redis.
+        /// Runs other commands: scripts and functions. Unlike in Redis, such a command also has `WRITE` unless it is
+        /// `READONLY`. `COMMAND INFO` hides that `WRITE`.
         const RUNS_COMMANDS = 1 << 27;
-        /// Some of its subcommands write. Such a command counts as a write, unlike in Redis.
+        /// Some of its subcommands write. Unlike in Redis, the command itself also has `WRITE`, which `COMMAND INFO`
+        /// hides.
         const CONTAINS_WRITES = 1 << 28;
         /// The audit log records its calls: the command, or one of its subcommands, is administrative or removes all
         /// keys.

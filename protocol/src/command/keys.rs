@@ -53,7 +53,7 @@ impl KeyAccess {
         REPLY_NAMES.into_iter().filter(move |(access, _)| self.contains(*access)).map(|(_, name)| name)
     }
 
-    /// The union of a list, for constants.
+    /// The union of a list of access flags. Unlike `|`, it works in constants.
     #[must_use]
     pub const fn union_of(list: &[Self]) -> Self {
         let mut access = Self::empty();
@@ -94,7 +94,7 @@ pub enum BeginSearch {
     Unknown,
 }
 
-/// How to find the other keys of a [`KeySpec`].
+/// How to find the keys of a [`KeySpec`], starting where its `BeginSearch` points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FindKeys {
     /// A run of keys.
@@ -108,7 +108,7 @@ pub enum FindKeys {
     },
     /// One of the arguments contains the number of keys.
     Count {
-        /// The position of that argument, relative to where `BeginSearch` points.
+        /// The position of the argument with the number of keys, relative to where `BeginSearch` points.
         count_at: i16,
         /// The position of the first key, relative to where `BeginSearch` points.
         first: i16,
@@ -147,7 +147,8 @@ impl KeySpec {
         Self::range_at(index, 0, 1, access)
     }
 
-    /// All arguments from `index` to `last`. A negative `last` counts from the end.
+    /// Keys that begin at argument `index` and are `step` apart. `last` is the last key's offset from `index`, or
+    /// counts from the last argument (-1) if negative.
     pub(crate) const fn range(index: i16, last: i16, step: i16, access: &[KeyAccess]) -> Self {
         Self::range_at(index, last, step, access)
     }

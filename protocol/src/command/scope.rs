@@ -9,7 +9,7 @@ use super::{
 /// Which arguments are pub/sub channels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChannelArgs {
-    /// None, or only channels that the client stops listening to.
+    /// No argument is a channel, or the command only unsubscribes, which needs no channel permission.
     #[default]
     None,
     /// The first argument.

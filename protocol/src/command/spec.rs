@@ -18,8 +18,8 @@ pub struct CommandSpec {
     pub keys: &'static [KeySpec],
     /// Which function finds the command's keys if `keys` is not sufficient.
     pub finder: KeyFinder,
-    /// The index of the first key argument, or 0 if there is no key to route by. A call with `numkeys` 0 has no key
-    /// there.
+    /// The index of the first key argument, or 0 if there is no key to route by. In a call with `numkeys` 0, such as
+    /// `EVAL script 0 arg`, the argument at this index is not a key.
     pub first_key: i16,
     /// Whether [`first_key`](Self::first_key) is always the command's only key.
     pub single_key: bool,
@@ -305,9 +305,9 @@ impl CommandSpec {
         matches!(self.spread, Spread::AllSlots(Merge::Flushed))
     }
 
-    /// Whether the node runs the command on the whole cluster even for cluster clients, which usually fan out
-    /// themselves. They do not fan out Rondache's own commands, and flushing node by node would miss slots that move
-    /// meanwhile.
+    /// Whether the entry node runs the command on the whole cluster even for Redis Cluster clients, which usually send
+    /// a command to each node themselves. These clients do not know Rondache's own commands, and flushing node by node
+    /// would miss slots that move meanwhile.
     #[must_use]
     pub const fn spans_cluster_at_any_port(&self) -> bool {
         matches!(self.spread, Spread::AllSlots(Merge::Flushed) | Spread::AllNodes(Merge::Replicas | Merge::Report))

@@ -48,7 +48,7 @@ pub enum Merge {
     Counts,
     /// The first reply that is not null (RANDOMKEY).
     First,
-    /// OK (FLUSHALL), or the sum of the deleted keys (INVALIDATE).
+    /// OK (FLUSHALL), or the total number of deleted keys (INVALIDATE).
     Flushed,
     /// The smallest number of replicas that have the connection's writes (WAIT). A part that failed counts as zero.
     Replicas,

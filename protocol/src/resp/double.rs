@@ -113,7 +113,7 @@ fn push_shortest_digits(value: f64, text: &mut DoubleText) {
     }
 }
 
-/// Splits `d.ddde-7` into all its digits and the exponent of the first.
+/// Splits scientific notation into its digits and its exponent: `1.25e-7` gives `125` and -7.
 fn split_scientific(text: &[u8]) -> (DoubleText, i32) {
     let mut digits = DoubleText::EMPTY;
     let mut parts = text.split(|byte| *byte == b'e');

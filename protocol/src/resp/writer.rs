@@ -79,7 +79,7 @@ impl<'a> ReplyWriter<'a> {
         Self { len_max, higher, ..self }
     }
 
-    /// Whether the buffer and `len` further bytes are within the limit. If not, the reply counts as truncated.
+    /// Whether `len` more bytes fit within the buffer's limit. If not, `is_truncated` returns true from then on.
     #[inline]
     pub fn has_room_for(&mut self, len: usize) -> bool {
         self.buf.len().saturating_add(len) <= self.len_max || self.raise_limit(len)
@@ -124,7 +124,7 @@ impl<'a> ReplyWriter<'a> {
         self.buf
     }
 
-    /// The buffer's length, including what it held before.
+    /// The buffer's length, including the bytes that it held before this writer was created.
     #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
@@ -227,13 +227,13 @@ impl<'a> ReplyWriter<'a> {
         self.header(b'$', len);
     }
 
-    /// The missing value: in RESP2 a missing string.
+    /// Writes a null. In RESP2 that is the null bulk string, `$-1`.
     #[inline]
     pub fn null(&mut self) {
         self.raw(if self.is_resp3() { shared::NULL } else { shared::NULL_BULK });
     }
 
-    /// The missing value in place of an array: in RESP2 a missing array.
+    /// Writes a null in place of an array. In RESP2 that is the null array, `*-1`.
     #[inline]
     pub fn null_array(&mut self) {
         self.raw(if self.is_resp3() { shared::NULL } else { shared::NULL_ARRAY });
@@ -356,7 +356,7 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
-    /// A type byte and a count.
+    /// Writes a header line such as `*3`: the type byte, then the count.
     #[inline]
     fn header(&mut self, kind: u8, count: usize) {
         match count {

@@ -7,16 +7,16 @@ use std::{
     net::{IpAddr, Ipv6Addr},
 };
 
-/// The number of failures that are not delayed, for people who mistype a password, and for clients that start with an
-/// old one.
+/// How many failed logins of an address get their error at once. Later errors are delayed, to slow down guessing. The
+/// allowance is for people who mistype a password, and for clients that start with an old one.
 const UNDELAYED_FAILURES: u32 = 10;
 /// The delay of the first delayed failure. Each further failure doubles the delay.
 const DELAY_MIN_MS: u64 = 10;
 /// The longest delay.
 const DELAY_MAX_MS: u64 = 2000;
-/// After this time without a failure, an address's count is reset.
+/// After this time without a failed login, an address's count of failures is reset.
 const FORGOTTEN_AFTER_MS: u64 = 60_000;
-/// The largest number of addresses that are remembered.
+/// The largest number of client addresses whose failed logins are counted.
 const ADDRESSES_MAX: usize = 4096;
 
 /// The addresses with failed logins.

@@ -12,7 +12,7 @@ use crate::call::Denial;
 /// Events of the same kind within this time share an entry.
 const GROUPING_WINDOW_MS: u64 = 60_000;
 
-/// The number of entries that are searched for an equal event.
+/// A new event is merged into an equal entry only if that is among this many newest entries.
 const GROUPING_LOOKBACK_ENTRIES: usize = 10;
 
 /// Why a client was denied something.

@@ -216,7 +216,7 @@ impl Selector {
         self.first_args.retain(|(slot, _)| *slot != named.slot);
     }
 
-    /// Allows a command with this first argument, in any case.
+    /// Allows a command if its first argument is `argument` (case-insensitive), as in `+select|0`.
     pub(crate) fn allow_first_arg(&mut self, named: &ResolvedCommand, argument: &str) {
         let allowed = (named.slot, argument.to_ascii_lowercase().into_boxed_str());
         self.first_args.retain(|known| *known != allowed);
@@ -234,7 +234,7 @@ impl Selector {
     }
 }
 
-/// Checks the databases that a call uses. A number that is not a database is left to the command's handler.
+/// Checks the databases that a call uses. An invalid database number passes, because the command's handler rejects it.
 #[cold]
 fn check_databases(allowed: &[u32], call: &Call<'_>) -> Result<(), Denial> {
     let is_allowed = |db: usize| u32::try_from(db).is_ok_and(|db| allowed.binary_search(&db).is_ok());
@@ -342,7 +342,7 @@ pub(crate) struct ResolvedCommand {
 }
 
 impl ResolvedCommand {
-    /// Finds `command` or `command|subcommand`, in any case.
+    /// Looks up `command` or `command|subcommand` in the command table (case-insensitive).
     pub(crate) fn find(name: &str) -> Option<Self> {
         let (command, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub)));
         let index = command::lookup(command.as_bytes())?;
@@ -362,7 +362,7 @@ impl ResolvedCommand {
     }
 }
 
-/// The category with this name, in any case.
+/// The ACL category with this name (case-insensitive).
 pub fn category(name: &str) -> Option<AclCategories> {
     AclCategories::from_name(&name.to_ascii_uppercase())
 }

@@ -203,7 +203,7 @@ mod tests {
         user
     }
 
-    /// Checks a call of a client that has selected database 0. Returns the denied object.
+    /// Checks the command `line` in database 0. The error is the denied command, key, channel or database.
     fn check(user: &User, line: &str) -> Result<(), String> {
         let args = OwnedArgs::from_parts(line.split(' '));
         let args = args.as_args();

@@ -51,7 +51,7 @@ pub struct Users {
     default: Arc<User>,
     /// The total length of all users' rules as text, in bytes.
     rules_len: usize,
-    /// Grows with every change, so that connections notice it.
+    /// Grows with every change of the users, so that connections notice when their permissions may be outdated.
     version: u64,
 }
 
@@ -166,7 +166,7 @@ impl Users {
         Ok(true)
     }
 
-    /// Replaces all users. The version still grows.
+    /// Replaces all users. `version` is raised, not reset, so that connections notice the change.
     pub fn replace(&mut self, users: Self) {
         *self = Self { version: self.version.max(users.version) + 1, ..users };
     }

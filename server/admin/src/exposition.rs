@@ -42,8 +42,8 @@ impl MetricsWriter {
         self.family(name, help, "gauge", values.into_iter().map(|(of, value)| ([(label, of)], value)))
     }
 
-    /// Distributions, one for each value of a label. Each is a sum, and pairs of an upper bound and the count of its
-    /// bucket (not cumulative). The last bound is infinite.
+    /// Writes one histogram for each item of `values`: the label's value, the sum of all observations, and the buckets.
+    /// A bucket is an upper bound and a count (not cumulative). The last bound is infinite.
     pub(crate) fn histograms<'a>(
         &mut self,
         name: &str,

@@ -18,9 +18,9 @@ use rondache_store::util::glob;
 /// Suffixes that public DNS does not have, so an attacker cannot register such a name.
 const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".svc", ".cluster.local", ".internal"];
 
-/// Accepts requests that cannot come from a foreign web page.
+/// Replies with 403 to a request whose `Host` header may be that of an attacker's web page (DNS rebinding).
 pub(crate) async fn check_host_header(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
-    // Accept a request without a `Host` header: browsers always send one.
+    // Accept a request without a `Host` header. It cannot come from a web page, because browsers always send one.
     let is_known =
         request.headers().get(header::HOST).is_none_or(|host| is_allowed_host(host.as_bytes(), &node.settings.load()));
     if is_known {

@@ -155,7 +155,7 @@ async fn serve_livez(State(node): State<Arc<Node>>) -> (StatusCode, String) {
     }
 }
 
-/// "Ready" means that the node should get requests. This does not change while slots move.
+/// "Ready" means that load balancers should send requests to the node. A ready node stays ready while slots move.
 async fn serve_readyz(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
     if node.is_ready() {
         (StatusCode::OK, "ready\n")

@@ -111,7 +111,7 @@ impl ClientError {
         matches!(self, Self::Unreachable { .. })
     }
 
-    /// Whether the node has neither replied nor closed the connection.
+    /// Whether the wait for the node timed out, as opposed to a refused or closed connection.
     pub(crate) fn is_io_timeout(&self) -> bool {
         matches!(self, Self::Unreachable { source, .. } if source.kind() == io::ErrorKind::TimedOut)
     }
@@ -291,7 +291,7 @@ impl Client {
         }
     }
 
-    /// Returns bytes that were read through [`Read`] to the front of the input buffer.
+    /// Puts bytes that were read through [`Read`] back at the front of the input buffer, to be read again.
     pub(crate) fn put_back(&mut self, bytes: &[u8]) {
         self.unread = BytesMut::from(&[bytes, &self.unread].concat()[..]);
     }

@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why the check has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DoctorError {
-    /// The first node cannot be reached, or refuses.
+    /// The node that is asked for the cluster's status cannot be reached, or refuses the request.
     #[error("{0}{hint}", hint = if .0.is_transient() { "; a node that is looking for its cluster logs why" } else { "" })]
     Unreachable(#[from] ClientError),
     /// The check found and printed this many problems.

@@ -43,7 +43,7 @@ pub struct DemoOptions {
 pub enum Invocation {
     /// Run a node.
     Serve(Box<Settings>),
-    /// Report why a node could not start with these settings.
+    /// Check whether a node could start with these settings, without starting one.
     Check(Box<Settings>),
     /// Run a whole cluster in this process.
     Demo(DemoOptions),
@@ -53,7 +53,7 @@ pub enum Invocation {
     Doctor(Target),
     /// Show predictions for other cluster sizes. `true`: as JSON.
     Advise(Target, bool),
-    /// Tell a node to leave, or change its weight.
+    /// Send `leave`, `stop`, `forget` or `weight` to a running node.
     Order(AdminCommand),
     /// Copy keys into a cluster, or out of it.
     Transfer(Box<transfer::Transfer>),

@@ -178,13 +178,13 @@ fn usage_row(member: &MemberStatus, mark: &str) -> [String; 7] {
     ]
 }
 
-/// A progress bar that is filled up to `share`.
+/// Draws a progress bar. `share` is the filled fraction, from 0 to 1.
 pub(crate) fn bar(share: f64) -> String {
     let full = (share.clamp(0.0, 1.0) * BAR_LEN as f64).round() as usize;
     format!("{}{}", "█".repeat(full), "░".repeat(BAR_LEN - full))
 }
 
-/// A line about slots that are being moved. `None` if there are none.
+/// A line that shows the progress of rebalancing. `None` if no slots are being moved.
 #[must_use]
 pub(crate) fn rebalancing_progress(moving: &Rebalancing) -> Option<String> {
     if moving.slots_left == 0 {

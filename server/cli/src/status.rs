@@ -49,7 +49,7 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
         };
         let mut out = io::stdout().lock();
         let begin = if options.watches && !options.is_json && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-        // A closed output is no error.
+        // If stdout is closed, as by `| head`, stop without reporting the failed write.
         if write!(out, "{begin}{text}").and_then(|()| out.flush()).is_err() || !options.watches {
             return if status.is_searching_for_cluster() { Err(ClientError::NoCluster) } else { Ok(()) };
         }
@@ -75,7 +75,8 @@ fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientEr
     Ok(())
 }
 
-/// Asks the node once. Uses a thread, so that `timeout` covers all steps: resolving, connecting, login and the reply.
+/// Asks the node once why the cluster is unhealthy. `None`: it is healthy. Uses a thread, so that `timeout` covers all
+/// steps: resolving, connecting, login and the reply.
 fn unhealthy_reason(target: &Target, timeout: Duration) -> Result<Option<String>, ClientError> {
     let ((sender, reply), asked) = (mpsc::sync_channel(1), target.clone());
     thread::spawn(move || {

@@ -81,8 +81,8 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// Whether the node that sent `offer` may have served clients after this snapshot was saved. Clocks of different
-    /// nodes are compared only if it was not a member at the time.
+    /// Whether the sender of `offer` may have served clients after this snapshot was saved. Clocks of different nodes
+    /// are compared only if the sender was not a member when the snapshot was saved.
     pub(crate) fn is_outdated_by(&self, offer: &Offer) -> bool {
         let has_gone_on = |run| {
             self.absent.contains(&run)

@@ -10,12 +10,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::member::WEIGHT_ONE;
 
-/// The number of points of a node with weight 1. With this many, the shares differ by about 8 % before they are evened
-/// out.
+/// The number of points of a node with weight 1. With this many, the nodes' shares of the slots differ by about 8 %
+/// before placement evens them out.
 pub const POINTS_PER_WEIGHT: u64 = 160;
 
-/// The largest number of points of a node: one for each slot. More points would not make its share more even, and would
-/// only make walks longer.
+/// The largest number of points of a node: one for each slot. More points would not spread the slots more evenly, and
+/// would only slow down the search along the ring.
 pub const POINTS_PER_NODE_MAX: u64 = SLOTS as u64;
 
 /// The largest number of points on a ring. If the weights ask for more, every node gets proportionally fewer, but at

@@ -183,7 +183,7 @@ impl Network {
         !self.is_cut(left, right) && !self.is_cut(right, left)
     }
 
-    /// Cuts the hosts of one side off from all others, in both directions or only in one.
+    /// Cuts the hosts in `side` off from all others. With `is_one_way`, they can still receive, but not send.
     pub fn cut_off(&mut self, side: &BTreeSet<usize>, hosts: usize, is_one_way: bool) {
         for from in 0..hosts {
             for to in 0..hosts {

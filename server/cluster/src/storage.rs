@@ -40,7 +40,8 @@ pub enum EpochStartData {
     Continued,
     /// The data that this node had when the owner died.
     Failover,
-    /// Only the slot's whole database. The slot's keys in other databases may be outdated, and are dropped.
+    /// Only the keys of the whole (not spread) database that lives in this slot. The slot's keys in other databases may
+    /// be outdated, and are dropped.
     WholeDatabase,
     /// Nothing. Present keys are dropped.
     Empty,
@@ -58,7 +59,8 @@ pub enum Order {
         /// The replicas that should have the same data. A replica whose data differs refuses the stream.
         replicas: Vec<Identity>,
     },
-    /// Sets whether replicas' acknowledgements are ignored, because this node may have to give the slot up.
+    /// With `true`, ignore the replicas' acknowledgements, because this node may have to give the slot up. With
+    /// `false`, count them again.
     Doubt(bool),
     /// Send the slot's commands to another node, and refuse the streams of earlier epochs.
     Follow {
@@ -74,7 +76,7 @@ pub enum Order {
     Discard,
     /// Send the slot's keys to a node, and then every effect. Ends with [`Event::Synced`] or [`Event::Lost`].
     Fill(Identity),
-    /// Delete the keys that the changes of another node have outdated, and add these changes to the own list.
+    /// Delete the keys that another node's changes have outdated, and add these changes to this node's change list.
     Merge(Arc<ChangeList>),
     /// Like [`Order::Fill`], but send only the keys in which the node differs. The receiving node reports
     /// [`Event::Admitted`].
@@ -94,8 +96,8 @@ pub enum Order {
     Park,
     /// Execute the commands of a parked slot again.
     Unpark,
-    /// Another node claims the slot: let its commands wait, and acknowledge no further write, so the change list is
-    /// final.
+    /// Another node claims the slot. Make the slot's commands wait, and acknowledge no further write, so that this
+    /// node's change list is final.
     Yield,
 }
 

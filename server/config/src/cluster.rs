@@ -23,7 +23,7 @@ pub const FAILURE_DETECTION_MAX_MS: u64 = 5000;
 /// Whether a node without a quorum serves writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PartitionPolicy {
-    /// Both sides of a partition serve writes. When it heals, the better claim wins for each slot.
+    /// Both sides of a partition serve writes. When the partition heals, each slot keeps only one side's owner.
     #[default]
     Available,
     /// A node without a quorum refuses writes.
@@ -95,7 +95,8 @@ pub struct ClusterSettings {
     pub write_acks: usize,
     /// `partition-policy`
     pub partition_policy: PartitionPolicy,
-    /// `weight` in hundredths. 0: the node owns no slots. `None`: it follows `maxmemory`.
+    /// `weight`: the node's relative share of the slots, in hundredths. 0: it owns no slots. `None` (`auto`): in
+    /// proportion to `maxmemory` if all members have one, else a weight of 1.
     pub weight: Option<u32>,
     /// `zone`; empty: none.
     pub zone: String,
@@ -122,7 +123,7 @@ pub struct ClusterSettings {
 }
 
 impl fmt::Debug for ClusterSettings {
-    /// Prints no values, because one is a secret.
+    /// Prints no fields, so that the cluster secret cannot end up in a log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterSettings").finish_non_exhaustive()
     }
@@ -197,8 +198,8 @@ impl ClusterSettings {
 }
 
 impl Settings {
-    /// Whether only clients on this machine may connect, because anyone can log in as the default user. The cluster's
-    /// settings do not matter here.
+    /// Whether only clients on this machine may connect: `protected-mode` is on, and the default user needs no
+    /// password. The cluster's settings do not matter here.
     #[must_use]
     pub fn is_protected_mode_active(&self) -> bool {
         self.protected_mode && self.users.default_user().allows_login_without_password()

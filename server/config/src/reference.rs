@@ -82,7 +82,7 @@ fn format_name_and_alias(parameter: &Parameter) -> String {
     }
 }
 
-/// The default, unless it depends on the machine.
+/// Formats a parameter's default. A default that depends on the machine is described in words.
 fn format_default(parameter: &Parameter, defaults: &Settings) -> String {
     match parameter.name {
         "threads" => "the number of processors".to_owned(),

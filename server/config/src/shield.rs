@@ -21,7 +21,7 @@ enum OptionUnit {
     Count,
 }
 
-/// An option of a rule. The value `None` is `auto`.
+/// An option of a shield rule, such as `LEASE`. In `get` and `set`, `None` stands for `auto`.
 struct RuleOption {
     name: &'static str,
     unit: OptionUnit,

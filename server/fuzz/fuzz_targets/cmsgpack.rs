@@ -1,4 +1,4 @@
-//! Any bytes are refused, or give a value that can be packed and unpacked again.
+//! Checks that `cmsgpack` either rejects the input, or gives a value that can be packed and unpacked again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,10 +1,10 @@
-//! Any pattern is refused, or `find`, `match` and `gsub` agree on whether it occurs.
+//! Checks that Lua's `find`, `match` and `gsub` either reject a pattern, or agree on whether it matches.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::{check_in_lua, pieces};
 
-/// The time of a match can grow exponentially with the lengths of the pattern and the subject.
+/// Patterns and subjects are cut to this length, because the time of a match can grow exponentially.
 const LEN_MAX: usize = 16;
 
 fuzz_target!(|input: &[u8]| {

@@ -1,4 +1,4 @@
-//! Any bytes are refused as an RDB file, or give values that can be encoded again.
+//! Checks that the input is either rejected as an RDB file, or gives values that can be encoded again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! A replica applies any record of its owner's stream, refuses it, or closes the connection.
+//! Checks that a replica handles arbitrary records without a panic: it applies or refuses them, or disconnects.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! RESTORE refuses any DUMP payload, or returns a value that can be encoded again to the same value.
+//! Checks that a DUMP payload is either rejected, or gives a value that is unchanged after encoding it again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

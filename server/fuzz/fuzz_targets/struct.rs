@@ -1,4 +1,4 @@
-//! Any format is refused, or reads no further than the end of the data.
+//! Checks that Lua's `struct.unpack` either rejects a format, or reads no further than the end of the data.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

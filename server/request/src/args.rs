@@ -16,7 +16,7 @@ pub struct LongArg {
     /// The argument's index in its request.
     pub index: usize,
     string: SharedString,
-    /// Its bytes in one contiguous buffer, for handlers that do not just store it.
+    /// A contiguous copy of the argument, made on first use by a handler that needs its bytes as one slice.
     joined: OnceLock<Box<[u8]>>,
 }
 

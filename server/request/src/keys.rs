@@ -27,7 +27,8 @@ pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, 
     });
 }
 
-/// The database's only slot, if it is a whole database and the command may use keys that it does not name.
+/// The slot that holds all keys of `db`. `None` if `db` is a spread database, or if the command uses only keys that its
+/// arguments name.
 pub fn whole_database_slot_for(db: Database, spec: &CommandSpec) -> Option<u16> {
     db.whole_slot().filter(|_| spec.may_use_unnamed_keys())
 }
@@ -97,7 +98,7 @@ pub fn split_of(spec: &CommandSpec, args: &Args<'_>) -> Option<Split> {
 }
 
 impl Split {
-    /// The indexes of the keys and their values.
+    /// The range of argument indexes that holds the keys, including their values as in MSET.
     pub(crate) fn key_args(self, args: &Args<'_>) -> std::ops::Range<usize> {
         self.count.map_or(1..args.len(), |count| 2..2 + count as usize * self.step)
     }
@@ -252,7 +253,7 @@ pub fn sort_pattern_index(args: &Args<'_>) -> Option<usize> {
     (2..args.len()).find(|at| (args.is(*at, "by") || args.is(*at, "get")) && args.get(at + 1).contains(&b'*'))
 }
 
-/// The database that a queued command selects.
+/// The database that the command switches to, if it is a SELECT with a valid index.
 pub fn selected_db(spec: &CommandSpec, args: &Args<'_>) -> Option<usize> {
     (spec.connection == ConnectionEffect::Selects).then(|| parse_db_index(args, 1).ok())?
 }

@@ -19,7 +19,7 @@ static SUBCOMMAND_COUNTER_OFFSETS: LazyLock<Box<[u16]>> = LazyLock::new(|| {
     slots.into()
 });
 
-/// The number of counters: one per command and one per subcommand.
+/// The number of statistics counters: one per command and one per subcommand.
 #[must_use]
 pub fn command_counter_count() -> usize {
     SUBCOMMAND_COUNTER_OFFSETS.last().copied().map_or(0, usize::from)
@@ -54,13 +54,13 @@ pub fn counter_names() -> impl Iterator<Item = (usize, String)> {
     commands.chain(subcommands.enumerate().map(move |(place, name)| (first + place, name)))
 }
 
-/// The index of a call's counter: that of its subcommand, if it has one.
+/// The index of the statistics counter for a call. A call with a subcommand uses the subcommand's counter.
 #[inline]
 pub fn counter_index_of(index: u16, spec: &CommandSpec, args: &Args<'_>) -> u16 {
     if spec.subcommands.is_empty() { index } else { subcommand_counter(index, spec, args.get(1)) }
 }
 
-/// A command or subcommand. Fits into one word.
+/// A client's most recent command or subcommand, for CLIENT LIST. It can be packed into a `u64`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastCommand {
     /// Index in the command table.

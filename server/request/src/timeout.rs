@@ -76,7 +76,8 @@ pub(crate) fn timeout_text(spec: &CommandSpec, timeout_ms: Option<u64>) -> Strin
     }
 }
 
-/// The reply of a blocking command that has timed out.
+/// The reply of a blocked command at its timeout. A failed login, CLIENT KILL and CLIENT UNBLOCK also block, only to
+/// delay their reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutReply {
     /// RESP2 `*-1`, RESP3 `_`.

@@ -65,7 +65,7 @@ impl Buffers {
     }
 }
 
-/// Runs a command for a script. Returns its reply and nil, or nil and its error.
+/// Runs a command for a script. Returns `(reply, nil)` on success, and `(nil, error)` if the command fails.
 fn run_command(
     lua: &Lua,
     names: &ReplyFieldNames,

@@ -20,7 +20,7 @@ const DEPTH_MAX: usize = 200;
 /// The number of values that are written between two checks whether the script was killed.
 const VALUES_PER_KILL_CHECK: u32 = 4096;
 
-/// The field names that distinguish the kinds of tables. They are created once per interpreter.
+/// The Lua strings, such as `ok` and `err`, that mark a table as a reply type. They are created once per interpreter.
 #[derive(Debug)]
 pub struct ReplyFieldNames {
     ok: LuaString,

@@ -28,8 +28,8 @@ const COMPILED_SCRIPTS_MAX: usize = 2048;
 /// The number of instructions between two calls of [`host::check_interrupt`].
 const INSTRUCTIONS_PER_CHECK: u32 = 1000;
 
-/// Smaller changes of an interpreter's memory are not added to the shared counter, so that most scripts do not write
-/// it.
+/// An interpreter updates the shared memory counter only when its memory has changed by this much. So most script runs
+/// do not write to that counter.
 const MEMORY_REPORT_THRESHOLD_BYTES: i64 = 64 * 1024;
 
 /// How a script ended.
@@ -118,7 +118,7 @@ impl Engine {
         let (names, options) = (Rc::new(ReplyFieldNames::new(&lua)?), api::Options::default());
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let sandbox: Table = prelude.call(api::create_host_api_table(&lua, &names, &options)?)?;
-        // Code that a script compiles at run time gets the same globals.
+        // Give code that a script compiles at run time the same sandboxed globals as the script.
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
         // Check regularly whether the script was killed. `pcall` cannot save it: the next instruction raises the error
         // again.

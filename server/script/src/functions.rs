@@ -320,7 +320,8 @@ impl Libraries {
         self.current.lock().clone()
     }
 
-    /// Finds a function by name, in any case. Takes no lock unless the libraries have changed.
+    /// Finds a function by name, ignoring case. Returns its library, and its index in that library. Takes no lock
+    /// unless the libraries have changed.
     pub fn find(&self, name: &[u8]) -> Option<(Arc<Library>, usize)> {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let version = self.version.load(Ordering::Acquire);
@@ -348,7 +349,7 @@ impl Libraries {
         Ok(result)
     }
 
-    /// Publishes a change. `current` must be locked.
+    /// Assigns a new version, so that each thread refreshes its `CACHED_LIBRARIES`. `current` must be locked.
     fn bump_version(&self) {
         self.version.store(NEXT_VERSION.fetch_add(1, Ordering::Relaxed), Ordering::Release);
     }

@@ -101,8 +101,8 @@ pub(crate) const RESULTS_MAX: usize = 7990;
 /// The Lua registry key of `sandbox.raising`, the wrapper that turns a Rust function's failure into a Lua error.
 pub(crate) const RAISING_WRAPPER_KEY: &str = "raising";
 
-/// Wraps `run` as a Lua function that raises errors as Lua's own functions do. A failure is returned as special values,
-/// which `call_host` in `server/lua/c/sandbox.c` describes and raises.
+/// Wraps `run` as a Lua function that raises errors as Lua's own functions do. The Rust side returns a failure as
+/// marker values. `call_host` in `server/lua/c/sandbox.c` documents these values, and raises the Lua error.
 pub(crate) fn create_raising_function(
     lua: &Lua,
     run: impl Fn(&Lua, MultiValue) -> CallbackResult + 'static,
@@ -124,7 +124,7 @@ pub(crate) fn create_raising_function(
     lua.named_registry_value::<Function>(RAISING_WRAPPER_KEY)?.call(function)
 }
 
-/// Creates a function of `redis`. Its errors are tables, like the errors of commands.
+/// Creates a function for Lua's `redis` table. It raises its error messages as `{err = …}` tables, as commands do.
 pub(crate) fn create_redis_api_function(
     lua: &Lua,
     names: &Rc<ReplyFieldNames>,
@@ -184,7 +184,7 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(crate) fn memory_max() -> usize {
     const SCRIPT_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
-    /// A script may use the container's memory divided by this, a little less than a full node leaves free.
+    /// A script may use a sixth of the container's memory. That is a little less than a full node leaves free.
     const CONTAINER_MEMORY_DIVISOR: u64 = 6;
     rondache_system::os::container_memory_limit_bytes()
         .map_or(SCRIPT_MEMORY_BYTES_MAX, |bytes| SCRIPT_MEMORY_BYTES_MAX.min(bytes / CONTAINER_MEMORY_DIVISOR))

@@ -149,7 +149,7 @@ fn add_option_functions(lua: &Lua, library: &Table, options: &SharedOptions) -> 
     Ok(())
 }
 
-/// Sets an option to an argument, if that is given. Returns the option.
+/// Sets `option` to the argument at `index`, unless that is nil or missing. Returns the option's resulting value.
 fn update_integer_option(
     lua: &Lua,
     args: &MultiValue,
@@ -176,7 +176,8 @@ fn update_bool_option(lua: &Lua, args: &MultiValue, option: &mut bool) -> Result
     Ok(Value::Boolean(*option))
 }
 
-/// The index of the first argument among `words`. `false` stands for the first word, and `true` for the second.
+/// Looks up the first argument in `words`, and returns its index there. `false` gives 0, and `true` gives 1. `None`:
+/// the argument is nil or missing.
 fn parse_choice_arg(lua: &Lua, args: &MultiValue, words: &[&str]) -> Result<Option<usize>, Failure> {
     match args.front() {
         None | Some(Value::Nil) => Ok(None),

@@ -139,8 +139,8 @@ fn write_table(out: &mut Vec<u8>, budget: &mut Budget<'_>, table: &Table, depth:
     Ok(())
 }
 
-/// Reads up to `limit` values, starting at `offset`. The first result is the next offset, or -1 at the end. If both
-/// arguments are 0, it reads all values, and returns only them.
+/// Decodes up to `limit` values, starting at byte `offset`. Returns the next offset (-1 at the end), followed by the
+/// values. If `limit` and `offset` are both 0, returns all values and no offset.
 fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> CallbackResult {
     let text = string_arg(lua, args, 0)?;
     let text = text.as_bytes();

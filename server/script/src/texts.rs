@@ -168,7 +168,7 @@ impl ScriptCache {
             && self.shared.fetch_add(1 + script.text.len() as u64 / (32 * 1024), Relaxed) < EVAL_SCRIPTS_MAX as u64
     }
 
-    /// Records that a script is used.
+    /// Marks a script as recently used, for the LRU eviction of scripts from EVAL.
     #[inline]
     pub fn note_use(&self, script: &Script) {
         let newest = self.newest.load(Relaxed);
@@ -177,7 +177,7 @@ impl ScriptCache {
         }
     }
 
-    /// Adds a script. Its text must compile.
+    /// Adds a script, whose text must compile. `loaded`: it comes from SCRIPT LOAD, and so is never evicted.
     pub fn add(&self, digest: Digest, text: &[u8], flags: ScriptFlags, code_at: usize, loaded: bool) -> Arc<Script> {
         let mut scripts = self.by_digest.lock();
         if let Some(script) = scripts.get(&digest) {
@@ -204,9 +204,10 @@ impl ScriptCache {
         script
     }
 
-    /// Drops scripts from EVAL until their texts have at most `bytes_max`.
+    /// Evicts the least recently used scripts from EVAL, until their texts take at most `bytes_max` bytes together.
     pub fn shrink_evaluated_to(&self, bytes_max: usize) {
-        // Check the total first, because the search for a script to drop visits all loaded scripts, too.
+        // Check the total size first, which is cheap. `evict_lru_if_full` visits all scripts, even those of SCRIPT
+        // LOAD.
         while self.len.load(Relaxed) > bytes_max as u64 && self.evict_lru_if_full(&mut self.by_digest.lock(), bytes_max)
         {
         }

@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// The interval, in ticks, at which all clients are checked for idleness and slow reading.
 const TICKS_PER_SWEEP: u32 = 5;
 
-/// Runs until the node shuts down.
+/// Regularly closes clients that exceed a limit, and cleans up tracking data, until the node shuts down.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut ticks = node.activity.ticks(TICK);
     let mut count = 0_u32;

@@ -68,7 +68,7 @@ pub(super) fn install_busy_script_handler(node: &Arc<Node>) {
     node.store.set_busy_script_hook(serve_idle_clients);
 }
 
-/// Adds a connection of this thread.
+/// Registers a connection of this thread, so that it can get replies while a script holds up the thread.
 pub(super) fn register_connection(client: &Arc<Client>, transport: &Arc<Transport>) {
     SOCKETS.with_borrow_mut(|sockets| sockets.insert(client.id, (client.clone(), transport.clone())));
 }
@@ -188,7 +188,8 @@ fn reply_during_busy_script(
     let steps = match (was_open, client.facts.lock().queued.is_some()) {
         (false, false) => before,
         (false, true) => before | step::TRANSACTION_OPENED,
-        // No command is queued while a script holds up the worker. So this one was refused, and EXEC must abort.
+        // The transaction is still open, so this command was refused: nothing is queued while a script holds up the
+        // worker. EXEC must therefore abort.
         (true, true) => before | step::TRANSACTION_FAILED,
         (true, false) => step::TRANSACTION_ENDED,
     };

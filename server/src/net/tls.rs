@@ -32,8 +32,8 @@ use super::transport::clear_readiness;
 /// The most bytes that are encrypted before they are sent. That is four records of the largest size.
 const PLAINTEXT_CHUNK_LEN: usize = 64 * 1024;
 
-/// Leaves room for TLS overhead. Each record is up to 40 bytes longer than its content. Each slice of a write begins a
-/// new one, and there are 64 slices at most.
+/// The size of the thread's buffer: one chunk of plaintext plus TLS overhead. Each record adds up to 40 bytes. Each
+/// slice of a write begins a new record, and there are 64 slices at most.
 const BUFFER_LEN: usize = PLAINTEXT_CHUNK_LEN + 4096;
 
 thread_local! {
@@ -132,7 +132,7 @@ impl TlsStream {
         self.state.lock().read(&self.socket, |buf| self.socket.try_read(buf), room, &mut put)
     }
 
-    /// Reads without removing the bytes. Works also if the thread's runtime has not looked at the socket for a while.
+    /// Copies decrypted input without consuming it. Bypasses Tokio, so it also works while a script blocks the runtime.
     pub(crate) fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
         let state = &mut *self.state.lock();
         if state.connection.is_handshaking() {
@@ -344,8 +344,8 @@ impl State {
         }
     }
 
-    /// Encrypts bytes from the position `from` on, and sends them. What the socket does not accept becomes `unsent`,
-    /// which must be empty.
+    /// Encrypts and sends one chunk of `slices`, starting at byte `from`. Bytes that the socket does not accept are
+    /// stored in `unsent`, which must be empty before the call.
     fn encrypt(
         &mut self,
         socket: &TcpStream,

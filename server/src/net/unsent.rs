@@ -69,7 +69,7 @@ impl Unsent {
         self.extend(bytes);
     }
 
-    /// Sends what the socket accepts at once.
+    /// Sends as much as the socket accepts without blocking. Returns the number of bytes sent.
     pub(super) fn send(&mut self, transport: &Transport) -> io::Result<usize> {
         let sent = match self.strings.is_empty() {
             true => transport.try_write(&self.bytes[self.sent..])?,

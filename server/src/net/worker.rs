@@ -40,7 +40,7 @@ pub(crate) const WORKER_QUEUE_LEN_MAX: usize = 256;
 /// workers.
 const BUSY_AFTER_MS: u64 = 10;
 
-/// A worker is held up if its runtime has run no timer for this long.
+/// A worker counts as unresponsive if its runtime has not run the heartbeat timer for this long.
 const UNRESPONSIVE_AFTER_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
 
 /// The most extra workers that are started while scripts hold up all others. They are reused until the node ends.
@@ -72,7 +72,7 @@ struct Queue {
     sender: mpsc::Sender<Incoming>,
     /// Locked by the worker while it takes an entry, and by [`Workers::reassign_stuck_connections`].
     receiver: Mutex<mpsc::Receiver<Incoming>>,
-    /// When the queue last stopped being empty (by [`clock::boot_ms`]).
+    /// When an entry was last added to the empty queue (by [`clock::boot_ms`]).
     waiting_since_ms: AtomicU64,
     /// When the worker's runtime last ran a timer (by [`clock::boot_ms`]).
     beat_ms: AtomicU64,
@@ -181,7 +181,7 @@ impl Workers {
         reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_worker_unresponsive(node, now_ms)).cloned()
     }
 
-    /// Moves connections that wait for a worker which is held up to another one. Runs until the node shuts down.
+    /// Moves new connections from the queue of an unresponsive worker to a free worker. Runs until the node shuts down.
     pub(crate) async fn reassign_stuck_connections(self, node: Arc<Node>) {
         let mut ticks = node.activity.ticks(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
         while node.shutdown.run_until_cancelled(ticks.tick()).await.is_some() {

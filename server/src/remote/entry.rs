@@ -117,7 +117,8 @@ impl<'e> EntryNode<'e> {
             return (end, None);
         }
         if let Kind::Plain(PlainBatchState { begins_watch: true, .. }) = remote.kind {
-            // The owner may still hold a watch that this batch has ended. The WATCH would add its keys to that one.
+            // The owner may still hold an old watch that this batch has ended. Release it first, or the new WATCH would
+            // add its keys to the old watch.
             worker.links.release_client_state(self.session.client.id);
         }
         let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
@@ -150,8 +151,8 @@ impl<'e> EntryNode<'e> {
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
             }
-            // Drop a split command's requests for dead nodes, but only after the backoff and before the deadline. They
-            // may be created again for the same dead owner, and this loop would spin.
+            // Drop a split command's requests for dead nodes, but only after the backoff and before the deadline.
+            // Otherwise this loop would spin, because the next round may address the same dead owner again.
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
             if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
                 remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
@@ -352,7 +353,8 @@ impl<'e> EntryNode<'e> {
                 Status::Unknown => remote.set_request_state(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
                 Status::TooFewReplicas => remote.set_lacks_replicas(*index, true),
                 Status::NotMine | Status::Moved => remote.set_lacks_replicas(*index, false),
-                // `Later` leaves the request waiting. The other two arise only after a wait for replicas, so not here.
+                // `Later` leaves the request waiting. `Unconfirmed` and `Lost` cannot occur here: they arise only after
+                // a wait for replicas.
                 Status::Later | Status::Unconfirmed | Status::Lost => {}
             }
             from = *end;
@@ -363,7 +365,7 @@ impl<'e> EntryNode<'e> {
     }
 }
 
-/// Whether two requests can be executed in the same batch.
+/// Whether the requests at the indexes `before` and `after` can run in one call of `run_local_batch`.
 fn can_share_batch(remote: &RemoteBatch, before: usize, after: usize) -> bool {
     let (Some(before), Some(after)) = (remote.items.get(before), remote.items.get(after)) else { return false };
     before.request.end == after.request.start
@@ -421,7 +423,8 @@ impl RemoteRequestCollector for RemoteBatch {
                     | ExecutionTarget::Units
                     | ExecutionTarget::FirstReady
             );
-        // A request for an own slot only has to follow a split command. The next batch runs it as any local request.
+        // A request for one of this node's slots gets here only because it must not overtake an earlier split command.
+        // Leave it to the next batch, which runs it as an ordinary local request.
         let is_local = matches!(place, ExecutionTarget::Owner(slot) | ExecutionTarget::Unit(slot)
             if !self.gathers.is_empty() && executor.node.cluster.routing.is_mine(slot));
         // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
@@ -731,7 +734,8 @@ fn push_for_all_nodes(
     remote.gathers.push(SplitCommand { merge, parts, places: Vec::new(), is_resp3: new_request.manner.is_resp3 });
 }
 
-/// WAIT: asks each owner of slots that the connection has written to how many replicas have all of these writes.
+/// Adds the requests for one poll of WAIT. They go to the owners of the slots that the connection has written to, and
+/// ask how many replicas have all of these writes.
 pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: NewRequest, remote: &mut RemoteBatch) {
     type SlotPositions = Vec<(u16, Option<SlotPosition>)>;
     let mut asked: Vec<(Target, SlotPositions)> = vec![(Target::Here, Vec::new())];

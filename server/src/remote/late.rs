@@ -21,8 +21,8 @@ use rondache_store::{keyspace::WrittenSlot, observer::Observer};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Appends a frame with the slots' positions after the writes of a request frame. Appends nothing if there were no
-/// writes.
+/// Appends a frame with the replication position of each slot that request frame `id` has written to, for a later WAIT.
+/// Appends nothing if there were no writes.
 pub(super) fn append_write_positions_frame(id: u64, written: &[WrittenSlot], out: &mut Vec<u8>) {
     if written.is_empty() {
         return;

@@ -57,8 +57,8 @@ impl SplitCommand {
                 let replies: Vec<&[u8]> = replies.iter().copied().flatten().collect();
                 self.merge(&replies, &mut ReplyWriter::new(out, version));
             }
-            // Reply `UNKNOWN` if another part of the write may have run. This part's error would claim that nothing
-            // has.
+            // Reply `UNKNOWN` if another part of the write may have run. The failed part's error would wrongly tell the
+            // client that nothing was written.
             Some(failed) if is_write && !may_have_run(failed) && replies.iter().any(|reply| may_have_run(*reply)) => {
                 ReplyWriter::new(out, version).error(ForwardFailure::OutcomeUnknown.to_string());
             }

@@ -218,7 +218,7 @@ impl TestEntryNode {
         self.take_requests().0
     }
 
-    /// As [`TestEntryNode::take_frame`], with the requests of the frame's only group.
+    /// As [`TestEntryNode::take_frame`], but also returns the encoded requests of the frame's only group.
     fn take_requests(&mut self) -> (u64, Vec<u8>) {
         let queued = self.worker.links.queued(PEER).to_vec();
         let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();

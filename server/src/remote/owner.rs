@@ -83,7 +83,7 @@ pub(crate) struct LinkServer {
     ///
     /// Bound: the entry node's clients that watch keys, which `maxclients` limits.
     clients: HashMap<u64, Box<Session>>,
-    /// Set by a request that blocks.
+    /// The handle of the current frame's request, if that request has blocked.
     blocked: Option<BlockedHandle>,
     /// For each blocked client, by its id at the entry node: a guard that ends the wait when dropped, and its id here.
     waiting: HashMap<u64, (DropGuard, u64)>,
@@ -340,7 +340,7 @@ impl LinkServer {
         }
     }
 
-    /// Replies to a frame once its only request is no longer blocked.
+    /// Spawns a task that replies to frame `id` when its blocked request ends. Such a frame has only that request.
     fn reply_later(&mut self, id: u64, manner: &RequestOptions, blocked: BlockedHandle) {
         let ended = CancellationToken::new();
         // Register the wait so that it can be cancelled. A read that waits for a load has no client id, and ends soon
@@ -393,7 +393,8 @@ impl LinkServer {
         if is_unwatched {
             session.watch = Some(Watch::broken());
         } else if manner.is_unit && !manner.is_watched && session.watch.is_some() {
-            // The client has ended its watch in this pipeline. The entry node releases it only after the replies.
+            // The client has ended its WATCH earlier in this pipeline. Drop the watch now, or it could abort this
+            // transaction: the entry node sends RELEASE only after it has the replies.
             forget_watch(session, &mut self.node.keyspace());
         }
         let writer_id = session.client.id;

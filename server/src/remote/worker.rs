@@ -31,7 +31,8 @@ impl Worker {
         worker
     }
 
-    /// A worker without a read buffer, for callers that bring their own requests. It copies long strings into replies.
+    /// A worker without a read buffer, for callers that pass requests in directly. It has no `LongReplies`, so even
+    /// long values are copied into the reply buffer.
     pub(crate) fn without_sockets(node: &Node) -> Self {
         Self {
             read_buf: Box::default(),

@@ -88,8 +88,9 @@ struct Scratch {
     has_copies: bool,
 }
 
-/// Estimates how many keys a slot copy will add to a table, so that the table can grow in advance. The keys arrive in
-/// hash order. In a small table they would cluster at the front, and each insertion would probe the whole cluster.
+/// Estimates how many keys a slot copy will add to a hash table, so that the table can grow in advance. The keys arrive
+/// in hash order. In a small table they would pile up in the first buckets, and each insertion would probe all of
+/// these.
 #[derive(Default)]
 struct KeyCountEstimator {
     /// The shard and the database.
@@ -110,8 +111,8 @@ impl KeyCountEstimator {
         }
         self.count += 1;
         self.count.is_multiple_of(KEYS_PER_ESTIMATE).then(|| {
-            // Underestimate by one standard deviation, and cap the estimate, because an oversized table would keep its
-            // memory.
+            // Underestimate by one standard deviation, and cap the estimate, because a hash table that has grown too
+            // large would not return its memory.
             let expected = (self.count - self.count.isqrt()) * ((1 << 32) - position) / (position - self.first).max(1);
             expected.min(self.count * KEYS_PER_ESTIMATE) as usize
         })

@@ -71,8 +71,8 @@ impl Inbound {
         self.end_if_closed();
     }
 
-    /// Marks a dead peer's replicas as no longer fed. The state is reset only once its connections have closed, because
-    /// the peer may in fact be alive and begin new copies.
+    /// Records that the replicas of the dead peer's slots get no more effects from this stream. The stream's state is
+    /// reset only once its connections have closed, because the peer may in fact be alive and begin new copies.
     pub(super) fn on_peer_declared_dead(&mut self) {
         self.begun.values_mut().for_each(|begun| begun.session = None);
         self.is_closed = true;
@@ -108,7 +108,7 @@ impl Inbound {
         abandoned
     }
 
-    /// Whether this state is not needed any more.
+    /// Whether the stream's owner is gone, and no replica that the stream has started is still tracked.
     pub(super) fn can_be_dropped(&self) -> bool {
         self.session == 0 && self.begun.is_empty()
     }

@@ -67,7 +67,7 @@ pub(crate) enum LinkError {
     /// The socket failed, or was closed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The received bytes are no frame.
+    /// The received bytes are not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
     /// The frame's content is malformed.
@@ -185,7 +185,7 @@ pub(crate) async fn receive(
     let mut deadline = Instant::now() + IO_TIMEOUT;
     let mut turn = TimeSlice { left: TIME_SLICE_MIN };
     applier.append_earlier_refusals(&mut payload);
-    // Set while the acknowledgement is delayed.
+    // When to send the delayed acknowledgement. `None`: no acknowledgement is being delayed.
     let mut ack_at: Option<Instant> = None;
     loop {
         if ack_at.is_none() || !payload.is_empty() {
@@ -241,9 +241,9 @@ impl TimeSlice {
         APPLY_TIME.set(APPLY_TIME.get() + time);
     }
 
-    /// Yields if the time slice is used up. The next slice is as long as clients ran meanwhile, so that the replica
-    /// keeps up with them. Time of other streams is left out, or two streams would lengthen each other's slices without
-    /// end.
+    /// Yields if the time slice is used up. The next slice lasts as long as the worker's other tasks ran during the
+    /// yield, so that replication keeps up with busy clients. Time spent on other replication streams is subtracted, or
+    /// two streams would lengthen each other's slices without end.
     async fn yield_if_over(&mut self) {
         if self.left.is_zero() {
             let (yielded, applied_before) = (Instant::now(), APPLY_TIME.get());
@@ -281,7 +281,8 @@ impl FrameReader {
         if len == 0 { Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()) } else { Ok(()) }
     }
 
-    /// Calls `visit` with the payload of each complete frame, and keeps the rest. Returns the flags that all of them have.
+    /// Calls `visit` with the payload of each complete frame. An incomplete frame stays in the buffer. Returns the
+    /// bitwise AND of the visited frames' flags, or 0 if there were none.
     fn for_each(&mut self, kind: u8, visit: impl FnMut(&[u8]) -> Result<(), ReplicateError>) -> Result<u8, LinkError> {
         Ok(self.for_each_up_to(usize::MAX, kind, visit)?.unwrap_or(0))
     }

@@ -50,7 +50,7 @@ use self::inbound::Inbound;
 /// The state of each incoming stream, by its owner and its number.
 type InboundStreams = BTreeMap<(Identity, u16), Arc<Mutex<Inbound>>>;
 
-/// A node's replicas: those on other nodes that it feeds, and those that it holds.
+/// A node's replication state: the streams to the replicas of its slots, and the streams from other owners.
 pub struct Replication {
     pub(crate) node: Arc<Node>,
     /// How many streams this node opens to each peer. A slot's stream number is its shard modulo this count.
@@ -91,8 +91,8 @@ pub struct ReplicationReceivers {
 }
 
 impl Replication {
-    /// A node without replicas. `stream_count`: how many streams it opens to each peer. The caller passes the number of
-    /// workers.
+    /// Creates a node's replication state, without any replicas yet. `stream_count`: how many streams the node opens to
+    /// each peer. The caller passes the number of workers.
     #[must_use]
     pub fn new(node: Arc<Node>, stream_count: u16) -> (Arc<Self>, ReplicationReceivers) {
         let (events, events_out) = mpsc::unbounded_channel();
@@ -185,7 +185,7 @@ impl Replication {
         }
     }
 
-    /// Counts a slot's event, and sends it to the coordinator.
+    /// Counts a slot's event in the statistics, and sends it to the coordinator.
     pub(crate) fn report_event(&self, slot: u16, event: Event) {
         match event {
             Event::Synced { .. } => self.stats.copies_synced.fetch_add(1, Relaxed),
@@ -196,8 +196,8 @@ impl Replication {
         let _ = self.events.send((slot, event));
     }
 
-    /// Closes the streams to dead peers, records full replicas and overflows, and forwards the events of all streams.
-    /// Call it several times a second.
+    /// Closes the streams to dead peers. Records whether a replica is out of memory or a stream has overflowed, and
+    /// sends the streams' events to the coordinator. Call it several times a second.
     pub fn tick(&self) {
         // Close streams to dead peers. A late order of the coordinator can create streams after the peer's death.
         let routing = &self.node.cluster.routing;

@@ -44,20 +44,20 @@ const FULL_PEER_SLEEP_MS: u64 = 20;
 const CHECK_INTERVAL_MS: u64 = 100;
 /// Replicas that their owner no longer feeds are dropped once in this many checks: about once a second.
 const CHECKS_PER_REPLICA_CLEANUP: u64 = 10;
-/// In how many shards each check deletes the leftover keys of slots that this node has given up. A full pass takes
-/// about three seconds.
+/// The number of shards in which each periodic check deletes the leftover keys of slots that this node has given up. A
+/// pass over all shards takes about three seconds.
 const SHARDS_SWEPT_PER_CHECK: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
 /// hour, and longer on an idle or a large node.
 const SLOT_DIGESTS_PER_CHECK: u16 = 2;
-/// Comparing a slot with its replicas reads all keys of its shard. To spread that cost, the next comparison is
-/// postponed by one check for every this many keys.
+/// Computing a slot's digest reads all keys of its shard. To spread that cost, the mover then sends no digests for
+/// (keys in the shard / this value) periodic checks.
 const KEYS_PER_SKIPPED_CHECK: usize = 2048;
-/// The most checks by which the next comparison with replicas is postponed. The cap is for huge shards, of which a
-/// comparison reads only a part.
+/// The upper limit of `checks_to_skip`. A digest reads only a part of a huge shard, so the pause between two digests
+/// need not grow further with the shard's size.
 const SKIPPED_CHECKS_MAX: usize = 100;
 
-/// The result of a step of the mover.
+/// The result of one attempt to send a chunk of a slot copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// There is nothing to replicate.
@@ -78,7 +78,7 @@ pub(crate) struct Mover {
     turn_bytes: usize,
     /// Limits the unacknowledged bytes of slot copies, for each stream that the mover has used since it was last idle.
     windows: Vec<(Arc<Outgoing>, CongestionWindow)>,
-    /// The number of checks of existing replicas so far, and the time of the next check.
+    /// How often `maintain` has done its periodic checks so far.
     check_count: u64,
     next_check_ms: u64,
     /// The next slot to be compared with its replicas.

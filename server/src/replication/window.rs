@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 /// The queueing delay that slot copies may add, on top of a quarter of the round-trip time.
 const TARGET_QUEUE_DELAY_MS: u64 = 10;
 const WINDOW_BYTES_MIN: usize = 256 * 1024;
-/// If a chunk stays unacknowledged this long, its window no longer blocks the mover, so copies to other nodes go on.
+/// If a chunk of a slot copy stays unacknowledged this long, the mover stops waiting for room in that stream's window,
+/// so that copies to other nodes go on.
 const STALL_MS: u64 = 500;
 
 /// Tracks and limits the unacknowledged bytes of slot copies in one replication stream.

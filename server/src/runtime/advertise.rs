@@ -11,10 +11,11 @@ use std::{
 use rondache_config::settings::Settings;
 use rondache_node::peers::thread::seeds::{RESOLVE_TIMEOUT, Seed};
 
-/// How long a start waits for the machine's first address, and how often it checks.
+/// How long a starting node waits for its machine to get an IP address other than loopback.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 const NETWORK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a machine with one address waits for the resolver. The result only shows whether the seeds are on loopback.
+/// The DNS timeout for seeds on a machine with at most one address besides loopback. It is short, because the result
+/// only decides between that address and loopback.
 const RESOLVE_TIMEOUT_WITH_ONE_ADDR: Duration = Duration::from_secs(1);
 
 /// Finds the address to advertise. Uses the host name in `advertise`, if set. A node that listens on all interfaces

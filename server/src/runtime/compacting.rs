@@ -11,7 +11,7 @@ use rondache_node::{Node, memory::compaction::CompactionPolicy};
 use rondache_store::compact::{ADDRESS_STRIPES, Compactor, CompressionScope};
 use rondache_system::{clock, os};
 
-/// The thread works for this long at a time, and then decides on its task again.
+/// The thread works for this long at a time, and then decides again whether to compress or defragment.
 const TIME_SLICE: Duration = Duration::from_micros(500);
 /// The longest sleep before the compactor checks for work. Evictions wake it earlier.
 const IDLE_INTERVAL: Duration = Duration::from_millis(40);
@@ -58,7 +58,7 @@ fn run(node: &Node) {
         let began = Instant::now();
         let rest = match rested_at.saturating_duration_since(began) {
             _ if !is_compressing && !task.defragments => Duration::MAX,
-            // A long sleep means that compression found nothing to save. Skip it if there is memory to defragment.
+            // A long sleep means that compression could free no memory. Do not sleep if there is memory to defragment.
             rest if task.defragments && rest > IDLE_INTERVAL / 4 => Duration::ZERO,
             rest => rest,
         };

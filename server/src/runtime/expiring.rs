@@ -25,11 +25,12 @@ const TICK: Duration = Duration::from_millis(100);
 const TIME_SLICE_INITIAL: Duration = Duration::from_micros(100);
 /// The sweep's time slice, which doubles during a long round, stops growing once it is at least this long.
 const TIME_SLICE_MAX: Duration = Duration::from_millis(2);
-/// The time slices double each time a round has run for this much longer.
+/// While one sweep over all shards lasts, its time slice doubles at this interval.
 const SLICE_DOUBLING_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a slice in which at least a tenth of the visited keys had expired.
 const PAUSE_IF_MANY_EXPIRED: Duration = Duration::from_millis(1);
-/// The pause after any other slice. With slices of the initial length, the sweep then uses 1 % of a core.
+/// The pause after a time slice in which less than a tenth of the visited keys had expired. With slices of the initial
+/// length, the sweep then uses 1 % of a core.
 const PAUSE_IF_FEW_EXPIRED: Duration = Duration::from_millis(10);
 
 /// Runs the sweep until the node shuts down.
@@ -73,7 +74,7 @@ impl ExpiryRounds {
         {
             let slice = self.run_time_slice(node, slice_len);
             if let Some(permille) = (slice.expired * 1000).checked_div(slice.visited) {
-                // A moving average over about eight slices.
+                // Track the share of visited keys that had expired, as a moving average over about eight time slices.
                 let before = node.housekeeping.stale_permille.load(Relaxed);
                 node.housekeeping.stale_permille.store((before * 7 + permille as u64) / 8, Relaxed);
             }

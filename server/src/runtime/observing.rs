@@ -23,7 +23,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of the points in the console's charts. The key sample is compared with the real keys just as often.
 const CHART_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts the thread. It ends when the node shuts down.
+/// Starts the admin thread. It ends when the node shuts down.
 pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
     let mut observer = ConsoleStatsCollector {

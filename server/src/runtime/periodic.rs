@@ -23,7 +23,7 @@ pub(crate) async fn watch_certificates(node: Arc<Node>) {
 /// The interval between two samples.
 const RATE_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of samples in the average.
+/// The rates of commands and bytes per second are averages over this many samples.
 const RATE_SAMPLE_COUNT: usize = 16;
 
 /// Samples commands and bytes per second until the node shuts down. As in Redis, a rate is an average of samples.

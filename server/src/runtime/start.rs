@@ -57,7 +57,7 @@ pub enum StartError {
         /// The cause.
         source: io::Error,
     },
-    /// The node cannot listen on another address.
+    /// The node cannot listen on a port other than its main client port.
     #[error("cannot listen on {addr} for {purpose}: {source}; --{flag} names another address")]
     BindOtherPort {
         /// The address.
@@ -120,7 +120,7 @@ pub enum StartError {
     Dir {
         /// The directory's path.
         dir: String,
-        /// The id of the node's user.
+        /// The id of the operating system's user that runs the node.
         user: u32,
         /// The cause.
         source: io::Error,
@@ -146,7 +146,7 @@ pub enum StartError {
     Thread(io::Error),
 }
 
-/// How long the end of a node waits for the last lines of the audit log, and for the file with its users.
+/// How long a stopping node waits until the audit log and the file with its users are written to disk.
 const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The time between two checks of `cluster-secret-file`.
@@ -190,8 +190,8 @@ impl RunningNode {
         let is_loading = remains.is_alone && remains.snapshot.is_some();
         let ports_held_until_saved = sockets.ports_held_until_saved(&settings);
         if settings.is_standalone_redis() {
-            // Close the bus port to others with a random secret. Otherwise any local user could join a node and copy
-            // the keys.
+            // Set a random cluster secret, so that no other node can join. Otherwise any local user could start a node,
+            // join it to this one, and copy the keys.
             settings.cluster.secret = format!("{:x}{:x}", secret_u64(), secret_u64());
         }
         // Load the TLS configuration again: it stores the settings, which now contain the bound ports.

@@ -11,7 +11,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// How far each progress report extends systemd's start or stop timeout.
 const TIMEOUT_EXTENSION_US: u32 = 60_000_000;
 
-/// Reports until the process ends. Returns at once if systemd has not started it.
+/// Reports the node's state to systemd until the process ends. Returns at once if the process does not run under
+/// systemd.
 pub async fn report(node: Arc<Node>) {
     let (mut was_ready, mut ticks) = (false, node.activity.ticks(INTERVAL));
     while env::var_os("NOTIFY_SOCKET").is_some() {

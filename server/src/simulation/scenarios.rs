@@ -15,7 +15,7 @@ pub(super) enum Scenario {
     /// One fault at a time; the cluster recovers before the next. No client sees an error, and every key is
     /// linearizable.
     Calm,
-    /// Any faults at any time, under either policy, but most nodes stay.
+    /// Random, overlapping faults under either `partition-policy`, but most nodes stay alive.
     Rough,
     /// A node is cut off from all others, takes slots over, and comes back. Clients of the others notice nothing.
     Isolation,
@@ -270,8 +270,8 @@ fn play_repeated_isolation(world: &mut World) {
 const CHANGES_DROPPED_AFTER_MS: u64 = 7_000;
 
 fn play_stepwise_heal_with_crash(world: &mut World) {
-    // Two replicas must save the old keys from two faults, except for keys that are still in a change list. A side that
-    // began empty cannot tell those from changes of the partition.
+    // With two replicas, old keys must survive both faults, so pause the clients until the change lists are empty. A
+    // side that begins without a slot's data would mistake keys in these lists for keys changed during the partition.
     if world.options.replicas > 1 {
         world.set_clients_running(false);
         world.run(CHANGES_DROPPED_AFTER_MS);
@@ -285,7 +285,7 @@ fn play_stepwise_heal_with_crash(world: &mut World) {
         let ms = world.random.u64(..5_000);
         world.run(ms);
     }
-    // The two meet each other, or one of them meets the rest, or all meet at once.
+    // Heal in part: the two isolated nodes reach only each other, or one of them rejoins the rest, or both do.
     let side = BTreeSet::from_iter(hosts[..2].iter().copied().filter(|_| world.random.u8(..4) > 0));
     world.heal();
     world.cut_off(&side, false);

@@ -13,8 +13,8 @@ use super::{
 
 /// The scenario id of these runs.
 const SCENARIO_ID: u64 = 20;
-/// The longest delay of a request by a handoff, a crash or a partition. A read may also wait for a load once at each
-/// owner.
+/// The longest time by which a handoff, a crash or a partition may delay a request. In addition, a read may wait
+/// for another client's load twice: at the old owner and at the new one.
 const HANDOFF_DELAY_MS_MAX: u64 = 250;
 const CRASH_DELAY_MS_MAX: u64 = 1_000;
 const PARTITION_DELAY_MS_MAX: u64 = 3_500;
@@ -36,7 +36,8 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
     });
 }
 
-/// Writers work until shortly after a fault. Readers continue until the cache must have converged, and a little longer.
+/// Causes a handoff or a failover while clients run. Writers stop shortly after it. Readers continue until the cache
+/// must agree with the origin again, and a little longer.
 fn change_owners(world: &mut World) {
     let (host, compared) = (world.random_active_host(), world.look_aside.compared);
     world.look_aside.read_ms_max = 2 * WAIT_MS + HANDOFF_DELAY_MS_MAX;

@@ -116,7 +116,8 @@ impl Bucket {
         self.overflow.load(Relaxed) != 0
     }
 
-    /// Whether 255 or more entries have passed this bucket. That does not happen while hashes are evenly spread.
+    /// Whether 255 or more entries have overflowed from this bucket into later ones. That does not happen while hashes
+    /// are evenly spread.
     pub(crate) fn is_crowded(&self) -> bool {
         self.overflow.load(Relaxed) == u8::MAX
     }

@@ -64,7 +64,8 @@ impl Dictionary {
         self.kept_tables.get_or_init(|| self.tables.upgrade()).as_deref()
     }
 
-    /// Compresses a changed value in the calling thread. `None`: the tables were not kept, or it would not shrink.
+    /// Compresses a changed value in the calling thread. `None`: the compression tables were already freed, or the
+    /// value is too long or would not shrink.
     pub(crate) fn compress(&self, plain: &[u8]) -> Option<Vec<u8>> {
         let (tables, mut form) =
             (self.retain_compression_tables().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
@@ -186,7 +187,7 @@ fn cursor_at_end(out: &mut Vec<u8>) -> Cursor<&mut Vec<u8>> {
     cursor
 }
 
-/// With `TEST_COMPRESS_STRINGS` in the environment, compresses any string that fits into an entry afterwards. The
+/// With `TEST_COMPRESS_STRINGS` in the environment, compresses any string whose compressed form fits into an entry. The
 /// command tests use this to show that compression is invisible to clients.
 #[cfg(feature = "testing")]
 pub(crate) fn compress_for_test(plain: &[u8]) -> Option<(&'static Arc<Dictionary>, Vec<u8>)> {

@@ -213,8 +213,8 @@ impl Keyspace<'_> {
         dropped.into()
     }
 
-    /// Swaps two databases. A watched key counts as changed if it exists in one of the two. Clients that wait for such a
-    /// key are served.
+    /// Swaps two databases. If a key exists in either of them, transactions that watch it are aborted, and clients that
+    /// are blocked on it are checked again.
     pub fn swap_databases(&mut self, a: usize, b: usize) {
         if a == b {
             return;

@@ -99,7 +99,7 @@ impl Marks {
 /// The bytes of a split value that are not in the entry.
 type ValueTail = Box<[u8]>;
 
-/// The payload's length for each kind, one byte each.
+/// A lookup table in one word: byte `n` is the payload's length for the entry kind `n`.
 const PAYLOAD_LENS: u32 = ((size_of::<SharedString>() as u32) << (8 * KIND_SHARED))
     | ((size_of::<Object>() as u32) << (8 * KIND_OBJECT))
     | ((size_of::<ValueTail>() as u32) << (8 * KIND_SPLIT));
@@ -351,7 +351,7 @@ impl EntryBox {
         Self(block)
     }
 
-    /// Returns the collection for mutation, or `None` for a string.
+    /// Returns the collection for mutation. `None` for a string, or a collection that is serialised inside the entry.
     pub(crate) fn object_mut(&mut self) -> Option<&mut Object> {
         let view = self.as_ref();
         if view.flags() & KIND_MASK != KIND_OBJECT {
@@ -383,7 +383,7 @@ impl EntryBox {
         Some(unsafe { std::slice::from_raw_parts_mut(self.0.as_ptr().add(start), view.embedded_len()) })
     }
 
-    /// Overwrites a string in several blocks with one of the same length. Returns `false` if the lengths differ, or if
+    /// Overwrites a split or shared string in place. Returns `false` for any other value, if the lengths differ, or if
     /// a reply still uses the string.
     #[must_use]
     pub(crate) fn overwrite(&mut self, bytes: &[u8]) -> bool {
@@ -445,7 +445,7 @@ impl EntryBox {
         true
     }
 
-    /// Changes the deadline in place. Returns `false` if the block has no room for one.
+    /// Changes the deadline in place. Returns `false` if a deadline would be added or removed, which needs a new block.
     #[must_use]
     pub(crate) fn set_deadline_in_place(&mut self, deadline_ms: Option<u64>) -> bool {
         match (self.as_ref().flags() & HAS_DEADLINE != 0, deadline_ms) {
@@ -651,7 +651,7 @@ impl<'a> EntryRef<'a> {
         self.block.as_ptr()
     }
 
-    /// The bytes that follow the key.
+    /// The bytes of the value that are stored in the entry's own block, after the key.
     #[inline]
     fn embedded(self) -> &'a [u8] {
         let start = payload_offset(self.flags()) + self.payload_len() + self.key().len();
@@ -822,7 +822,7 @@ impl<'a> EntryRef<'a> {
     }
 }
 
-/// The flags for the optional fields.
+/// The header flags that say which optional fields a block has: the deadline, and the length of a long key.
 #[inline]
 fn layout_flags(key: &[u8], deadline_ms: Option<u64>) -> u32 {
     let deadline = if deadline_ms.is_some() { HAS_DEADLINE } else { 0 };
@@ -973,7 +973,7 @@ impl std::fmt::Debug for Flat<'_> {
 impl<'a> Value<'a> {
     /// Whether freeing the value takes longer than handing it to another thread.
     pub(crate) fn is_slow_to_free(self) -> bool {
-        /// Collections up to this length are a single block, or a few.
+        /// Collections with up to this many elements are quick to free, because they have only a few allocations.
         const QUICK_FREE_LEN_MAX: usize = 512;
         matches!(self, Self::Object(object) if object.len() > QUICK_FREE_LEN_MAX)
     }

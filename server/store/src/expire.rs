@@ -21,11 +21,11 @@ use super::{
 };
 use crate::types::{bytestr::ByteStr, hash::Hash};
 
-/// Sweeping one chunk takes well below 50 µs, even if all of its keys have expired.
+/// The buckets that the expiry sweep examines under one lock. That takes well below 50 µs, even if all keys expired.
 const BUCKETS_PER_CHUNK: usize = 16;
-/// The largest number of hashes whose fields one chunk removes.
+/// One step (chunk) of the expiry sweep removes expired fields from at most this many hashes.
 const HASHES_PER_CHUNK_MAX: usize = 4;
-/// The largest number of fields of one hash that one chunk removes.
+/// One step (chunk) of the expiry sweep removes at most this many fields from each hash.
 const CHUNK_FIELDS_PER_HASH_MAX: usize = 32;
 
 /// After this many chunks the sweep moves on to the next shard. A shard with a whole (single-slot) database may always

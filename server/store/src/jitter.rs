@@ -24,7 +24,7 @@ impl Jitter {
             return ttl_ms;
         }
         let cut_ms_max = u128::from(ttl_ms) * u128::from(self.percent.min(100)) / 100;
-        // The high half of the product maps the word to 0 ..= cut_ms_max, without a division.
+        // Scale `random` to `0..=cut_ms_max` without a division, by taking the high half of the product.
         let cut_ms = (u128::from(random) * (cut_ms_max + 1)) >> 64;
         // The cut is at most the TTL, so the cast is lossless.
         (ttl_ms - cut_ms as u64).max(1)

@@ -248,12 +248,12 @@ impl Store {
         self.shards[shard].lock(&self.hints[shard], |mutex| mutex.try_lock_until(deadline))
     }
 
-    /// Locks a shard. `None` if it is still locked after `patience`.
+    /// Locks a shard. Returns `None` if the lock does not become free within `patience`.
     pub(crate) fn lock_for(&self, shard: usize, patience: std::time::Duration) -> Option<ShardGuard<'_>> {
         self.shards[shard].lock(&self.hints[shard], |mutex| mutex.try_lock_for(patience))
     }
 
-    /// Locks a shard. `None` if it is locked.
+    /// Locks a shard without waiting. Returns `None` if the lock is already held.
     #[inline]
     pub(crate) fn try_lock(&self, shard: usize) -> Option<ShardGuard<'_>> {
         self.shards[shard].lock(&self.hints[shard], |mutex| mutex.try_lock())

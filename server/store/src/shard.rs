@@ -328,7 +328,8 @@ impl ShardCell {
         }
     }
 
-    /// Locks the shard by one of its mutex's methods. `hint` must be this shard's.
+    /// Locks the shard with `lock`, which decides how to wait for the mutex. `None`: `lock` gave up. `hint` must belong
+    /// to this shard.
     #[inline]
     pub(crate) fn lock<'s>(
         &'s self,
@@ -338,7 +339,7 @@ impl ShardCell {
         lock(&self.shard).map(|shard| ShardGuard { hint, slots_hint: &self.slots_hint, shard })
     }
 
-    /// Starts to load the lock, and the fields that every command reads.
+    /// Prefetches the cache lines with the lock and with the fields that every command reads.
     #[inline]
     pub(crate) fn prefetch(&self) {
         let address = std::ptr::from_ref(self).addr();

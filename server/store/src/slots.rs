@@ -81,8 +81,8 @@ impl Keyspace<'_> {
         len
     }
 
-    /// Visits the entries of the selected database in these slots, except expired ones. No shard may be locked. Each
-    /// stays locked for its whole visit, so that no slot leaves halfway.
+    /// Visits the entries of the selected database in these slots, except expired ones. The caller must hold no shard
+    /// lock. Each shard stays locked for its whole visit, so that no slot moves to another node halfway.
     pub fn for_each_entry_in(&mut self, slots: &mut SlotMask, mut visit: impl FnMut(EntryRef<'_>)) {
         for index in 0..SHARDS {
             self.hold_shard(index);

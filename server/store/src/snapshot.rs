@@ -91,7 +91,8 @@ impl UnsavedKeys {
         self.flushed.iter().find(|(of, _)| *of == db).map(|(_, content)| content)
     }
 
-    /// Whether the snapshot still needs a key. If so, the walk will skip it, and the caller must save it.
+    /// Returns whether the snapshot still needs a key. If so, the caller must save the key, because the snapshot's scan
+    /// will now skip it.
     pub(crate) fn claim_for_saving(&mut self, db: usize, slot: u16, hash: u64) -> bool {
         self.slots.has(slot)
             && (db, (hash >> 32) as u32) >= self.cursor

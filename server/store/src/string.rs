@@ -18,7 +18,7 @@ pub type SharedString = Arc<LongString>;
 /// A string is divided if its block would have more unused bytes than 1/32 of its length.
 const TOLERATED_WASTE_DIVISOR: usize = 32;
 
-/// A remainder shorter than this stays one piece.
+/// The rest of a long string is not divided into further pieces if it is shorter than this.
 const DIVIDED_LEN_MIN: usize = 4096;
 
 /// The bytes of a long string, in pieces.
@@ -40,7 +40,7 @@ impl LongString {
         Self { pieces }
     }
 
-    /// Uses the given buffer if it fills its block well, and copies the bytes otherwise.
+    /// Uses the given buffer if little of its allocation is unused, and copies the bytes otherwise.
     #[must_use]
     pub fn from_vec(bytes: Vec<u8>) -> Self {
         if round_up(bytes.capacity()) - bytes.len() > bytes.len() / TOLERATED_WASTE_DIVISOR {
@@ -108,7 +108,8 @@ impl LongString {
     }
 }
 
-/// The length of the next piece, if `len` bytes of a string remain: all of them if they fill their block well.
+/// The length of a string's next piece, if `len` bytes remain. That is `len` if the rest is short or nearly fills a
+/// size class, and otherwise the largest size class below `len`.
 pub(super) fn next_piece_len(len: usize) -> usize {
     if len < DIVIDED_LEN_MIN || round_up(len) - len <= len / TOLERATED_WASTE_DIVISOR { len } else { round_down(len) }
 }

@@ -7,7 +7,7 @@ const FILES_RESERVED_MAX: usize = 4096;
 /// macOS reports an unlimited hard limit for open files, but accepts at most this value.
 const MACOS_OPEN_FILES_MAX: u64 = 10_240;
 
-/// The largest number of open files.
+/// The largest number of files and sockets that this process may have open.
 #[must_use]
 pub fn open_files_max() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)

@@ -209,7 +209,8 @@ fn invalid_timeouts_are_refused() {
     assert!(expect_error(&mut client, "BLMOVE a b LEFT LEFT 9223372036854775808").contains("timeout is out of range"));
 }
 
-/// Sends a BLPOP behind a reply that fills the socket, and then an `ECHO 1`, which the node reads ahead.
+/// Returns a client that is blocked in BLPOP, and whose next request, `ECHO 1`, is already in the node's input buffer.
+/// A large unread reply delays the BLPOP until the node has received the ECHO.
 fn block_after_reading_ahead(node: &mut NodeProcess) -> Wire {
     let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
     other.query(&["SET", "big", &"v".repeat(16 << 20)]);

@@ -19,7 +19,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// An authority with a certificate for a node.
+    /// Creates a certificate authority, and issues a certificate for a node.
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -4,7 +4,8 @@ use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 const TTL_MS: i64 = 1_000_000;
 
-/// Whether the commands shorten a TTL of [`TTL_MS`]. `KEY` stands for a new key, `BIG` for a value of 512 bytes.
+/// Whether the commands in `lines`, which set a TTL of [`TTL_MS`], get a shorter TTL because of jitter. In `lines`,
+/// `KEY` stands for a new key, and `BIG` for a value of 512 bytes.
 fn is_jittered(wire: &mut Wire, prefix: &str, lines: &[&str]) -> bool {
     // Try up to ten keys: with jitter, the chance that all lose less than 1 % of their TTL is 1 in 10 billion.
     (0..10).any(|_| {

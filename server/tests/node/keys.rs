@@ -166,7 +166,7 @@ fn reports_on_the_keyspace_work_inside_a_transaction() {
         let (_, _, report): (Value, Value, Value) = call(connection, "EXEC");
         assert_ne!(report, Value::Nil);
     }
-    // INFO also sees all keys in a transaction that names no key.
+    // INFO must count all keys, even inside a transaction whose commands name no key.
     call::<()>(connection, "MULTI");
     call::<()>(connection, "INFO");
     assert!(call_for_texts(connection, "EXEC")[0].contains("db0:keys=2,"));

@@ -13,7 +13,7 @@ use rondache_test_kit::{
     process::{NodeProcess, binary},
 };
 
-/// The memory of the process that does not belong to its node.
+/// An allowance for memory that the process allocates outside of its node, and that `used_memory` does not count.
 const PROCESS_OVERHEAD_BYTES: u64 = 256 * 1024;
 
 /// Long enough for a busy machine to free flushed keys.
@@ -190,7 +190,7 @@ fn client_with_unread_reply(node: &NodeProcess, before: &str) -> TcpStream {
     stream
 }
 
-/// Reads until the node closes the connection, or until nothing arrives for a moment.
+/// Whether the node has closed the connection. Discards incoming data, and returns `false` after a second of silence.
 fn is_closed(stream: &mut TcpStream) -> bool {
     stream.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
     let mut buf = vec![0; 1 << 20];

@@ -160,7 +160,7 @@ fn lease_that_brings_nothing_passes_on() {
     assert!(began.elapsed() >= Duration::from_millis(45), "{:?}", began.elapsed());
 }
 
-/// A node that allows one load at a time, and on which one is under way. Also returns the FILL that ends it.
+/// Starts a node that allows one load at a time, and begins a load. The returned string is the FILL that ends it.
 fn start_node_at_load_limit() -> (NodeProcess, Connection, String) {
     let (node, mut client) = start_node_with_shield_rule("LOADS 1 LEASE 60s");
     // Backdate the token by 30 s, so that the FILL records a slow load. Later leases then count against `LOADS` for
@@ -284,8 +284,8 @@ fn value_that_is_added_after_two_changes_is_in_doubt() {
     assert!(call::<i64>(&mut client, "TTL page:1") <= 9);
 }
 
-/// Two loads with different results make a value count as possibly outdated. If its reload also gave the connection two
-/// nils, that would repeat for ever.
+/// If two loads store different values, the shield treats the value as possibly outdated and has it reloaded. Only one
+/// of two pipelined GETs may then get nil. Otherwise there would be two loads again, and so on for ever.
 #[test]
 fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
     let (_node, mut client) = start_node_with_shield_rule("LEASE 1s");
@@ -366,7 +366,8 @@ fn commands_of_each_framework_renew_a_due_key() {
     }
 }
 
-/// Rails and Keyv keep a deadline inside the value. If it has passed, they delete the key and load it without a nil.
+/// Rails and Keyv keep a deadline inside the value. If it has passed, they delete the key and load a new value,
+/// although their GET did not return nil.
 #[test]
 fn client_that_deletes_what_it_finds_expired_serves_those_that_wait() {
     let (node, mut client) = start_node_with_shield_rule("LEASE 60s");

@@ -421,7 +421,8 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
     let secured = start_without_client_auth();
     let mut wire = secured.connect();
     assert_eq!(wire.query_line("PING"), "+PONG");
-    // Flood the node with ClientHellos only: each costs it the same, whether the client continues or not.
+    // Send only the ClientHello of each handshake. That is cheap for the test, but makes the node do its expensive part
+    // of the handshake.
     let (mut hello, port) = (Vec::new(), secured.tls_port());
     secured.connect().transport().conn.write_tls(&mut hello).unwrap();
     let flood = std::thread::spawn(move || {

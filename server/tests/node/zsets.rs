@@ -142,7 +142,7 @@ fn a_blocked_pop_gets_the_member_that_another_client_adds() {
     let node = NodeProcess::start_standalone(&[]);
     let (mut waiting, mut adding) = (node.connect(), node.connect());
     let waiter = std::thread::spawn(move || call_for_strings(&mut waiting, "BZPOPMAX z 20"));
-    // Repeat ZADD until BZPOPMAX returns. If that client has not blocked yet, it finds the member at once.
+    // Repeat ZADD until BZPOPMAX returns. If BZPOPMAX arrives after a ZADD, it pops the member without blocking.
     let deadline = Instant::now() + Duration::from_secs(10);
     while !waiter.is_finished() && Instant::now() < deadline {
         call::<i64>(&mut adding, "ZADD z 7 a");

@@ -99,7 +99,8 @@ fn reader_gets_entries_that_came_while_its_slot_moved() {
         let mut waits = cluster.connect(0);
         waits.send_all(&[&format!("XREAD BLOCK 0 STREAMS other{{{key}}} {key} $ $")]);
         cluster.wait_for_blocked(from);
-        // Without a coordinator no data moves, so the entry is added at the next owner before the reader comes there.
+        // Change the owner on one node at a time, so that the entry is added at the new owner while the reader still
+        // waits at the old one. This test cluster moves no keys.
         cluster.set_owner_at_node(to, slot, to);
         cluster.connect(to).assert_reply(&format!("XADD {key} 7 f v"), "$3\r\n7-0\r\n");
         cluster.set_owner_at_node(from, slot, to);

@@ -26,7 +26,7 @@ impl FormedCluster {
         Self::start_without_waiting(1, change)
     }
 
-    /// Starts nodes with one replica per slot, and waits until every slot has it and none moves any more.
+    /// Starts nodes with one replica per slot, and waits until every slot has its replica and no slot is moving.
     pub(crate) fn start(count: usize, change: impl Fn(&mut Settings)) -> Self {
         let formed = Self::start_without_waiting(count, change);
         formed.wait_until("every node owns slots, and every slot has a replica", |formed| {
@@ -86,7 +86,7 @@ impl FormedCluster {
         self.nodes.iter().position(|node| node.node().cluster.routing.route(slot) == Route::Mine)
     }
 
-    /// A node with a replica of a slot that is in sync.
+    /// The index of a node that is an in-sync replica of the slot.
     pub(crate) fn replica(&self, slot: u16) -> Option<usize> {
         self.nodes.iter().position(|node| node.node().cluster.routing.is_replica(slot))
     }

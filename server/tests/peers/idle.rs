@@ -31,8 +31,8 @@ fn wait_for_idle_state(formed: &FormedCluster, is_idle: bool) {
     });
 }
 
-/// A thread must not miss a wake-up while it is going to sleep. The periodic timer wakes threads only while the node is
-/// idle, so that thread would sleep for as long as the node is busy.
+/// A thread must not miss a wake-up while it is going to sleep. If it did, it would sleep for as long as the node is
+/// busy, because the periodic timer wakes threads only while the node is idle.
 #[test]
 fn activity_wakes_tasks_and_threads_that_are_just_going_to_sleep() {
     const WAKE_TIMEOUT: Duration = Duration::from_secs(5);

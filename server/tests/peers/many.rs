@@ -91,7 +91,7 @@ fn scans_and_flushes_include_every_node() {
     other.assert_reply("RANDOMKEY", "$-1\r\n");
 }
 
-/// Scans all keys, and returns each as often as it was found.
+/// Runs a full SCAN, and sends each call to the next node. Returns the keys found, including duplicates.
 fn scan_through_rotating_nodes(cluster: &Cluster, mut between: impl FnMut(usize)) -> Vec<String> {
     let mut keys = Vec::new();
     let mut cursor = "0".to_owned();

@@ -14,7 +14,7 @@ const SCRIPT: &str = "return(redis.call('INCR',KEYS[1]))";
 const LIBRARY: &str =
     "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1]) end)";
 
-/// Steps that may also stand in a transaction.
+/// Templates of pipeline steps that may also be sent between MULTI and EXEC.
 const QUEUEABLE_STEPS: &[&str] = &[
     "GET @",
     "SET @ 5",
@@ -55,7 +55,7 @@ const OTHER_STEPS: &[&str] = &[
     "RPUSH ^list x|BLPOP @empty ^list 0",
 ];
 
-/// Each pipeline uses only a few templates, so that these meet often.
+/// Generates the steps of a random pipeline. It uses only a few templates, so that each combination of them is likely.
 fn generate_steps(rng: &mut Rng, keys: &[String], sha: &str) -> Vec<String> {
     let [queueable, others] = [QUEUEABLE_STEPS, OTHER_STEPS].map(|all| rng.choose_multiple(all.iter().copied(), 4));
     let watched = &keys[rng.usize(..keys.len())];
@@ -75,7 +75,8 @@ fn generate_steps(rng: &mut Rng, keys: &[String], sha: &str) -> Vec<String> {
     (0..16).map(step).collect()
 }
 
-/// Returns the replies to the steps, and the values that they leave. Deletes the keys, and resets the connection.
+/// Runs the steps, and returns their replies and the final values of `keys`. Then deletes the keys, and resets the
+/// connection.
 fn run_steps(client: &mut Wire, steps: &[String], keys: &[String]) -> Vec<Value> {
     let take_keys = format!("MGET {0}|DEL {0}", keys.join(" "));
     client.send(&format!("{}|RESET|SELECT 1|{take_keys}|SELECT 0|{take_keys}|ECHO end", steps.join("|")));

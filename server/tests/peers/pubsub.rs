@@ -49,7 +49,7 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
     while !cluster.nodes[1].node().hub.broadcasts.has_peers() {
         std::thread::yield_now();
     }
-    // Cluster clients subscribe at every node, others at any one.
+    // For keyspace events, a cluster client subscribes at every node, but a client of the main port at only one.
     let redirect = |at: usize| Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
     let (mut plain, mut far, mut near) = (cluster.connect(0), redirect(0), redirect(1));
     for listener in [&mut plain, &mut far, &mut near] {

@@ -6,7 +6,7 @@ use rondache_server::Settings;
 
 use super::{formed::FormedCluster, support::Cluster};
 
-/// Protects the keys of these tests. Waits are much longer than the tests.
+/// Sets a shield rule for the prefix `key:`. Its `WAIT` and `LEASE` are so long that they never end during a test.
 fn set_shield_rule(settings: &mut Settings) {
     let rules = parameter("shield-rules").expect("a setting");
     rules.set(settings, "key: WAIT 30s LEASE 60s JITTER 0").expect("valid rules");
@@ -54,7 +54,7 @@ fn reads_before_another_command_do_not_wait_at_another_node() {
     client.expect(&format!("{NIL}{NIL}+PONG\r\n"));
 }
 
-/// Requests that read two keys, with their replies if both have the value `v`, and if both are missing.
+/// Three ways to read two keys, each as (requests, reply if both keys hold `v`, reply if both are missing).
 fn two_key_read_cases(first: &str, second: &str) -> [(Vec<String>, String, String); 3] {
     let (two, nils) = ("$1\r\nv\r\n".repeat(2), NIL.repeat(2));
     [
@@ -64,7 +64,8 @@ fn two_key_read_cases(first: &str, second: &str) -> [(Vec<String>, String, Strin
     ]
 }
 
-/// Calls `check` with two new keys, for each form of a read and for each way to place the keys.
+/// Calls `check` for each case of `two_key_read_cases` and for several pairs of owners. `check` gets two unused keys,
+/// the requests, and the two expected replies.
 fn for_each_two_key_read(check: impl Fn(&Cluster, [&str; 2], &[&str], [&str; 2])) {
     let (cluster, mut number) = (Cluster::start_with(3, set_shield_rule), 0);
     for (owners, form) in

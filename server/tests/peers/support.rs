@@ -81,7 +81,7 @@ impl Cluster {
         Peer { identity: self.nodes[at].node().cluster.identity, addrs, is_dead: false }
     }
 
-    /// The index under which a node knows another.
+    /// The index of node `other` among the peers of node `at`.
     fn peer_index(&self, at: usize, other: usize) -> PeerIndex {
         PeerIndex(if other < at { other } else { other - 1 } as u16)
     }
@@ -99,7 +99,7 @@ impl Cluster {
         self.set_route(at, slot, route);
     }
 
-    /// Sets a node's route of a slot.
+    /// Sets where node `at` sends the requests for a slot.
     pub(crate) fn set_route(&self, at: usize, slot: u16, route: Route) {
         self.nodes[at].node().store.with_slot_control(slot, |control| {
             if route == Route::Mine {

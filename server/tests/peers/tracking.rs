@@ -4,7 +4,7 @@ use rondache_test_kit::wire::Wire;
 
 use super::support::Cluster;
 
-/// A tracking client, and its invalidations.
+/// A client with CLIENT TRACKING on, and the keys of the invalidations that it has received.
 struct TrackingClient {
     client: Wire,
     told: Vec<String>,
@@ -58,7 +58,8 @@ impl TrackingClient {
         }
     }
 
-    /// Waits until the other nodes send their changes to this one.
+    /// Reads `key` and lets `other` change it, until an invalidation arrives. That shows that the key's owner now
+    /// reports changes to this client's node.
     fn wait_until_remote_invalidations_arrive(&mut self, other: &mut Wire, key: &str) {
         while !self.told.iter().any(|told| told == key) {
             self.get(key);

@@ -33,7 +33,7 @@ const SKIPPED_SUBCOMMANDS: [(&str, &str); 6] = [
     ("rondache", "stop"),
 ];
 
-/// Creates keys of all types. Repeated, because random commands delete and rename them.
+/// Commands that create keys of all types. They are sent repeatedly, because random commands delete and rename keys.
 const KEY_SETUP_COMMANDS: [&str; 17] = [
     "SELECT 0",
     "SHIELD SET s LOADS 1 WAIT 0",
@@ -59,7 +59,7 @@ const KEYS: [&str; 16] = [
     "{t}none",
 ];
 
-/// Values with a meaning for some command, and numbers that must not cause a proportional amount of work.
+/// Arguments that are special for some command, and huge numbers, which must not cause a huge amount of work.
 const INTERESTING_ARGUMENTS: &str = "0 1 -1 2 3 -2 7 10 85 100 180 16384 1.5 -0.0 9223372036854775807 -9223372036854775808 4294967296 \
     18446744073709551616 1e308 inf -inf nan (1 [a - + * a f nosort ~ = > $ 1-1 5-* m km i8 u63 i64 u64 #1";
 

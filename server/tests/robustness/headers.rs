@@ -4,7 +4,7 @@ use rondache_test_kit::wire::{encode_request, text_of};
 
 use super::victim::NodeUnderTest;
 
-/// The tolerance for a node's memory: buffers of a connection, and memory that the allocator keeps.
+/// How much a node's memory may grow in the test. It allows for connection buffers and memory that the allocator keeps.
 const MEMORY_GROWTH_BYTES_MAX: u64 = 32 << 20;
 
 #[test]
@@ -100,7 +100,7 @@ fn a_large_request_may_follow_authentication_in_the_same_packet() {
             assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some(expected));
         }
     }
-    // A wrong password does not raise the limit.
+    // After a failed AUTH, the lower request size limit for unauthenticated clients still applies.
     let mut wire = victim.connect();
     wire.send_bytes(&[encode_request(&["AUTH", "wrong"]), encode_request(&["ECHO", &value])].concat());
     assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated bulk length");

@@ -39,7 +39,7 @@ fn read_bulk_reply(wire: &mut Wire) -> Option<Vec<u8>> {
     }
 }
 
-/// Some commands on `key`, and the value of the key after them.
+/// Returns random commands that write `key`, and the value that the key must have afterwards.
 fn random_write_and_result(old: Option<&Vec<u8>>, key: &str, rng: &mut fastrand::Rng) -> (Vec<Vec<Vec<u8>>>, Vec<u8>) {
     let value = random_bytes(BOUNDARY_LENGTHS[rng.usize(..BOUNDARY_LENGTHS.len())], rng);
     let command = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Clients that do not read, do not continue, or never stop.
+//! Clients that do not read their replies, stop in the middle of a request, or never stop sending.
 
 use std::{io::Write, time::Duration};
 
@@ -6,7 +6,7 @@ use rondache_test_kit::wire::{Wire, encode_request, text_of};
 
 use super::victim::NodeUnderTest;
 
-/// The most memory that a node may use for a client that does not read, in all buffers between the two.
+/// How much a node's resident memory may grow while clients do not read their replies.
 const UNREAD_BYTES_MAX: u64 = 64 << 20;
 
 #[test]

@@ -16,7 +16,7 @@ use super::origin::Origin;
 const KEY_SIZE: usize = 16;
 /// The fleet acts in steps of this length.
 const TICK: Duration = Duration::from_millis(5);
-/// Requests that are sent before their replies are read, so that neither side's buffers fill up.
+/// The most requests in one pipeline. The limit keeps the socket buffers from filling before replies are read.
 const PIPELINE_DEPTH: usize = 500;
 
 /// The measurements of a fleet.
@@ -40,7 +40,7 @@ impl FleetStats {
     }
 }
 
-/// A fleet that is ready to run.
+/// Simulated clients that read keys from the cache, and load missing values from the origin.
 pub(super) struct Fleet<'a> {
     args: &'a AvalancheArgs,
     /// Jitter that the clients add to the TTL, in percent.

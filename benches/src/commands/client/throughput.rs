@@ -48,7 +48,7 @@ impl Samples {
     }
 }
 
-/// Runs one client's turn in a process of its own.
+/// Measures one client for one round, in a child process.
 fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender) -> Result<TurnResult> {
     let program = std::env::current_exe().context(|| "finding this program".into())?;
     let figures = [

@@ -49,7 +49,7 @@ pub(super) struct TurnResult {
     pub(super) p99_ns: u64,
 }
 
-/// Runs the turn and prints its results for the parent process.
+/// Measures one client for one round, and prints the results for the parent process.
 ///
 /// # Errors
 /// The client cannot connect.

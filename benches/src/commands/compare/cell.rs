@@ -119,7 +119,7 @@ pub enum Suite {
 const VALUE_SIZES: [usize; 11] =
     [10, 64, 500, 2 << 10, 10 << 10, 16 << 10, 20 << 10, 50 << 10, 100 << 10, 1 << 20, 10 << 20];
 
-/// The number of connections of a service with many instances.
+/// The connection count of the benchmark cases that simulate a service with many instances.
 const MANY_CONNECTIONS: usize = 5000;
 
 impl Suite {

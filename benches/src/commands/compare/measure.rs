@@ -37,7 +37,7 @@ pub(crate) struct LoadResult {
     pub(crate) errors: String,
 }
 
-/// All rounds of one server in one memory cell, in bytes per key.
+/// One server's bytes per key in each round of a memory benchmark.
 #[derive(Debug, Clone)]
 pub(crate) struct MemoryResult {
     pub(crate) cell: String,
@@ -82,8 +82,8 @@ pub(crate) fn closed_loop_plan(setting: &CompareSetup<'_>, server: &Server, pipe
     }
 }
 
-/// Measures all load cells on all servers. The servers start once, filled with the whole keyspace. A cell that fails is
-/// reported and left out, so that one missing command does not cost all the other figures. Returns how many failed.
+/// Runs the throughput cases in `cells` on all servers, which are started and filled once. A case that fails, for
+/// example for an unsupported command, is reported and skipped. Returns the number of failed cases.
 pub(crate) fn measure_load_cells(setting: &CompareSetup<'_>, cells: &[Cell], results: &mut Results) -> Result<usize> {
     let loads: Vec<&Cell> = cells.iter().filter(|cell| matches!(cell, Cell::Load { .. })).collect();
     if loads.is_empty() {

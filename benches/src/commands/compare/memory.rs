@@ -21,7 +21,7 @@ const SETTLE_POLLS_MAX: u32 = 50;
 /// Consecutive equal readings after which memory counts as settled.
 const EQUAL_READINGS_TO_SETTLE: u32 = 5;
 
-/// Measures a memory cell: every server in every round starts afresh.
+/// Measures each server's memory per key. Every round starts a new server process.
 pub(crate) fn measure(setting: &CompareSetup<'_>, with_ttl: bool, results: &mut Results) -> Result<()> {
     let cell = Cell::Memory { with_ttl }.to_string();
     let mut found: Vec<MemoryResult> = setting
@@ -61,7 +61,7 @@ fn bytes_per_key(setting: &CompareSetup<'_>, spec: &ServerSpec, with_ttl: bool) 
     Ok((per_key(before.0, after.0), used))
 }
 
-/// RSS and used_memory once they stop changing: connections close and tables finish resizing in the background.
+/// Returns RSS and `used_memory` once they are stable. They change while connections close and hash tables resize.
 pub(crate) fn wait_for_stable_memory(server: &Server, client: &mut Client) -> Result<(u64, Option<u64>)> {
     let close = |a: u64, b: u64| a.abs_diff(b) <= a.max(b) / 2000;
     let mut equal = 0;

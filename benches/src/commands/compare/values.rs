@@ -37,7 +37,7 @@ pub(crate) struct ValueResult {
     server: String,
     /// Resident bytes per key.
     bytes_per_key: f64,
-    /// CPU nanoseconds per request in each round, by [`OPERATIONS`].
+    /// CPU nanoseconds per request in each round: one list for each entry of [`OPERATIONS`].
     cpu_ns: [Vec<f64>; 2],
 }
 

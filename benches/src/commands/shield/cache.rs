@@ -80,7 +80,7 @@ impl CacheServers {
     pub(super) fn count_stale_pages(&self, versions: &str) -> Result<u64> {
         let (mut client, mut wrong) = (self.client()?, 0);
         for (id, version) in versions.lines().enumerate() {
-            // Use GETRANGE, because GET may return nil for a value that is due.
+            // Use GETRANGE: near the end of a value's TTL, the shield may reply nil to GET to trigger a reload.
             let cached = client.call_ok(&["GETRANGE", &format!("page:{id}"), "0", "-1"])?;
             wrong += u64::from(matches!(cached, Value::Bulk(text) if !text.is_empty() && text != version.as_bytes()));
         }
@@ -97,7 +97,8 @@ impl CacheServers {
         Ok(())
     }
 
-    /// Each call takes the last node through the next step: kill, restart, SIGTERM, restart. Ignores a single server.
+    /// Each call applies the next action of a cycle to the last node: kill, restart, SIGTERM, restart. Does nothing if
+    /// there is only one server.
     pub(super) fn stop_or_restart_last_node(&mut self) -> Result<()> {
         let [_, .., last] = self.servers.as_mut_slice() else { return Ok(()) };
         match self.disturbances % 4 {

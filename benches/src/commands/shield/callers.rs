@@ -11,7 +11,7 @@ use redis::{AsyncConnectionConfig, cmd, pipe};
 use rondache_client::cache::{Cache, Table};
 
 pub(super) const CALLERS: usize = 100;
-/// The processes of an application whose callers share a connection.
+/// The number of simulated application processes, for the client kinds that use one connection per process.
 const PROCESSES: usize = 4;
 const TTL_S: u64 = 600;
 
@@ -148,7 +148,7 @@ impl Callers {
 
     pub(super) async fn store(&self, caller: usize, key: &str, value: &String) -> Fallible<()> {
         match self.kind {
-            // Delete instead: only a table's loader can write its values.
+            // Delete the key instead of writing it: a `Table` gets its values only from its loader.
             ClientKind::Rust => self.query(caller, pipe().del(key)).await,
             ClientKind::Hash => {
                 self.query(caller, pipe().hset(key, "value", value).cmd("EXPIRE").arg(key).arg(TTL_S)).await

@@ -1,8 +1,8 @@
 //! `rondache-bench shield`: what PostgreSQL sees behind a cache, with an application that only knows GET and SET.
 //!
-//! Each scenario starts each server anew and gives it the same application. `matrix` and `invalidate` need no database. For
-//! the others PostgreSQL is found by the variables of
-//! libpq (`PGHOST` …), and its table `rondache_bench` is replaced. Debian's `pg_virtualenv` provides a temporary one.
+//! Each scenario starts each server anew and gives it the same application. All scenarios except `matrix` and
+//! `invalidate` need PostgreSQL. They find it through libpq's variables (`PGHOST` …), and replace its table
+//! `rondache_bench`. Debian's `pg_virtualenv` provides a temporary PostgreSQL server.
 
 mod application;
 mod cache;

@@ -37,7 +37,7 @@ impl Store {
         }
     }
 
-    /// Reads a key. If it returns [`TrackingGuarantee`], `listeners` will learn of the key's next change.
+    /// Reads a key. If the result has a [`TrackingGuarantee`], `listeners` will be notified of the key's next change.
     pub(super) async fn get(
         &self,
         name: &Bytes,

@@ -12,8 +12,8 @@ pub(crate) enum Token {
 
 pub(crate) struct Fetched {
     pub(crate) value: Option<Bytes>,
-    /// The key's remaining TTL, if known. Without a value and a token, it is the time for which the node grants no
-    /// lease.
+    /// The key's remaining TTL, if known. If `value` and `token` are both `None`, this is instead how long the node
+    /// will refuse leases for the key.
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) token: Option<Token>,
 }

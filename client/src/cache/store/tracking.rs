@@ -31,7 +31,8 @@ use crate::{
 };
 
 const STALENESS_MAX: Duration = Duration::from_secs(1);
-/// Well below `STALENESS_MAX`, so that one late reply to a PING does not disable local memory.
+/// How often a tracking connection sends PING. Locally cached values are unusable after `STALENESS_MAX` without a
+/// reply, so this is much shorter.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A table as a receiver of invalidations. It gets the keys of all tables, and picks its own by their prefix.

@@ -107,8 +107,8 @@ struct PendingRequest {
     /// connection.
     committed_at: u64,
     deadline: Instant,
-    /// Set for a GET that was not sent because it equals the previous one. These bytes are sent if that one returns
-    /// null.
+    /// The encoded request of a GET that was not sent, because it shares the reply of an equal GET before it. If that
+    /// reply is null, these bytes are sent after all.
     merged: Option<Arc<[u8]>>,
 }
 
@@ -199,7 +199,7 @@ impl Queue {
         Ok((slot, self.mark_driver_awake()))
     }
 
-    /// As [`Queue::enqueue`], for one GET that may share its reply with equal ones.
+    /// Like [`Queue::enqueue`], for one GET. Equal GETs that are queued in a row are sent once, and share the reply.
     #[inline]
     pub(crate) fn enqueue_mergeable_get(
         &mut self,
@@ -211,8 +211,8 @@ impl Queue {
         self.enqueue(1, deadline, waker, encode).inspect(|_| self.merge_last_if_duplicate(before, at))
     }
 
-    /// Merges the last request, which begins at `at`, with the previous one at `before` if they are equal. The
-    /// duplicate is removed from the output.
+    /// Removes the last request from `out` if it equals the previous one, whose reply it then shares. `at` is the
+    /// offset in `out` of the last request, and `before` that of the previous one.
     fn merge_last_if_duplicate(&mut self, before: Option<usize>, at: usize) {
         let Some(before) = before.filter(|&before| self.out.get(before..at) == self.out.get(at..)) else {
             self.mergeable_at = Some(at);
@@ -227,8 +227,8 @@ impl Queue {
         }
     }
 
-    /// Copies a GET's reply to the equal GETs behind it that were not sent. A null may grant a shield lease to one
-    /// caller, so after a null they are sent individually.
+    /// Copies a GET's reply to the equal GETs behind it that were not sent. After a null they are sent individually
+    /// instead: the node may use a null to pick the one caller that must load the value from the origin.
     fn share_reply_with_merged_gets(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
         while self.in_flight.front().is_some_and(|pending| pending.merged.is_some())
             && let Some(PendingRequest { slot, deadline, merged: Some(request), .. }) = self.in_flight.pop_front()
@@ -458,7 +458,7 @@ impl Queue {
     }
 }
 
-/// Stores a reply in a slot, if a caller waits on it.
+/// Stores a reply for the caller that waits on `slot`. Drops the reply if no caller waits.
 #[inline]
 fn store_reply(slot: &mut ReplySlot, value: Value, is_last: bool, wakers: &mut Vec<Waker>) {
     let ReplySlot::Waiting { gathered, .. } = slot else {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 /// time.
 const WINDOW_BUCKETS: usize = 10;
 
-/// When a breaker opens and closes.
+/// The thresholds and times at which a circuit breaker opens and closes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct BreakerConfig {
     /// The breaker opens after this many failures in a row.
@@ -116,7 +116,8 @@ impl CircuitBreaker {
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    /// Whether recording a success would change nothing. Takes no lock.
+    /// Whether the breaker is closed and its window has no failures. The caller may then skip `record_success`. Takes
+    /// no lock.
     #[inline]
     pub(crate) fn has_no_recent_failures(&self) -> bool {
         self.is_well.load(Ordering::Relaxed)
@@ -201,7 +202,7 @@ impl CircuitBreaker {
         false
     }
 
-    /// Returns the state at this time. An open breaker whose time has passed counts as half open.
+    /// Returns the state at `now`. An open breaker counts as half open once its open period has ended.
     #[must_use]
     pub(crate) fn state(&self, now: Instant) -> BreakerState {
         match self.inner.lock().phase {

@@ -23,7 +23,7 @@ pub enum ReadPolicy {
     LeastOutstanding,
     /// The faster of two random nodes. If all clients chose the fastest of all nodes, they would overload it.
     Fastest,
-    /// The faster of two random nodes in the client's zone. Nodes in other zones are used only if there is none.
+    /// The faster of two random nodes in the client's zone. Other zones are used only if that zone has no usable node.
     SameZoneFirst,
 }
 

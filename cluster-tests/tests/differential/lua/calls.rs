@@ -47,7 +47,7 @@ const FLOATS: &str = "0/0 , 1/0 , -1/0 , -1/(1/0) , 1e308 , -1e100 , 2^63 , -2^6
 const STRINGS: &str = r#"
     '' , 'a' , 'abcabc' , 'Hello, World' , ' x y ' , 'a\0b' , '\255\128' , '\195\169' , '10' , '-7.5' , '1e' , 'ff'
     'f(a(b)c)d' , 'k=v;x=12' , 'a\r\nb\t' , '"/\\\127' , 'return 1'"#;
-/// No table has two string keys, because their order would depend on the hash function.
+/// Lua tables to pass as arguments. None has two string keys, because their order would depend on the hash function.
 const TABLES: &str = "
     {} , {1,2,3} , {3,1,2} , {'b','a','c'} , {1,'a',true} , {1,nil,3} , {a=1} , {1,2,a='x'} , {[0]=1} , {[-1]=1}
     {[1.5]=1} , {[5]=1} , {[20]=1} , {[true]=1} , {{1},{a={}}} , {cjson.null} , {type} , {__metatable=1}
@@ -101,7 +101,7 @@ fn random_argument_list(rng: &mut Rng, kinds: &str) -> String {
     kinds.into_iter().map(&mut argument_or_misfit).collect::<Vec<_>>().join(", ")
 }
 
-/// A value of any type that is harmless in any position.
+/// A value of a random type, to pass in place of any argument. It is never one of `LARGE_INTEGERS` or `FLOATS`.
 fn argument_of_any_type(rng: &mut Rng) -> String {
     let choices = [NILS_AND_BOOLEANS, NILS_AND_BOOLEANS, INTEGERS, STRINGS, TABLES, FUNCTIONS][rng.usize(..6)];
     pick_from_list(rng, choices).to_owned()

@@ -1,7 +1,8 @@
 //! Compares every command on keys with one Valkey, through any node, while slots move without a pause.
 //!
-//! One thread lets a node join and leave, and changes weights. The other runs rounds in spread databases and a whole
-//! one. Keys and cursors stay from round to round, so that their slots move under them.
+//! One thread lets a node join and leave, and changes weights. Another thread sends rounds of commands to spread
+//! databases and to a single-slot database. Keys and cursors outlive a round, so their slots move while they are in
+//! use.
 
 mod templates;
 

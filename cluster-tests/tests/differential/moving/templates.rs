@@ -5,7 +5,7 @@ use rondache_protocol::command::{self, Flags};
 
 use crate::differential::pick_from_list;
 
-/// The number of hash tags, and so of the slots with keys of all types.
+/// The number of hash tags in the generated keys. Each tag has keys of all types.
 pub(super) const HASH_TAGS: usize = 24;
 
 pub(super) const SCRIPT: &str = "return(redis.call('STRLEN',KEYS[1]))";
@@ -53,14 +53,14 @@ const KEY_COMMAND_TEMPLATES: &str = "
     ?XINFO CONSUMERS $x g , EVAL return(redis.call('APPEND',KEYS[1],ARGV[1])) 1 $s $v , EVAL_RO return(KEYS[1]) 1 $k
     EVALSHA $D 1 $s , EVALSHA_RO $D 1 $s , FCALL len 1 $l , FCALL_RO len 1 $l , SET $u $v , MOVE $u 3";
 
-/// Commands on all keys. They run in turn, each through any node.
+/// Commands on the whole keyspace. They run in this order, each through a random node.
 pub(super) const KEYSPACE_COMMAND_TEMPLATES: &str = "DBSIZE , ~KEYS k* , *SCAN @ COUNT 300 , *CLUSTERSCAN @ COUNT 300 => SCAN @ COUNT 300 , \
     INVALIDATE k1 => EVAL return(redis.call('DEL',unpack(redis.call('KEYS','k1*')))) 0 , ?RANDOMKEY , FLUSHDB , ~KEYS * , \
     SET last v , RANDOMKEY";
 
-/// Commands without a template. Scans of collections are tested separately, with lasting cursors. FLUSHALL works like
-/// FLUSHDB, but would end these scans. A slot move aborts a WATCH, and a cluster refuses SWAPDB. Valkey 9.1.0 has no
-/// equivalent of the next six.
+/// Commands without a template. Scans of collections are tested by `CollectionScan`, whose keys FLUSHALL would delete.
+/// A slot move aborts a WATCH, and a cluster refuses SWAPDB. Valkey 9.1.0 has no equivalent of FETCH, FILL, RELEASE,
+/// INCREX, XACKDEL and XDELEX.
 const COMMANDS_WITHOUT_TEMPLATE: &str =
     "sscan hscan zscan flushall watch swapdb fetch fill release increx xackdel xdelex pfdebug lolwut";
 
@@ -124,7 +124,7 @@ fn fill_template(template: &str, rng: &mut Rng, digest: &str) -> String {
             "m" => "m".repeat(if rng.u8(..8) == 0 { 70 } else { rng.usize(1..9) }),
             "T" => rng.u32(4_000_000_000..4_000_000_009).to_string(),
             "D" => digest.to_owned(),
-            // A string in any slot, a key of any type, or one of the type that the letter stands for.
+            // `S` is a string key in any slot, and `k` a key of any type. Each other letter is a key of one type.
             "S" => format!("{{{}}}s1", rng.usize(..HASH_TAGS)),
             "k" => format!("{{{tag}}}{}1", pick_from_list(rng, "s , l , h , e , z , x , g")),
             _ => format!("{{{tag}}}{kind}{}", pick_from_list(rng, "1 , 1 , 2")),

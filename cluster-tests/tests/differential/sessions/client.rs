@@ -12,9 +12,9 @@ const BARRIER: &str = "PING barrier";
 #[derive(Debug, Default)]
 pub(super) struct Received {
     pub(super) replies: Vec<Value>,
-    /// Sorted, because the order of a channel's and a pattern's message is not defined.
+    /// The Pub/Sub messages. They are sorted, because the order of a `message` and its `pmessage` is not defined.
     pub(super) messages: Vec<String>,
-    /// The keys, each with the number of replies that came before its last invalidation. `*` stands for all keys.
+    /// The invalidated keys, each with the number of replies before its last invalidation. `*` stands for all keys.
     pub(super) invalidated: BTreeMap<String, usize>,
     pub(super) is_closed: bool,
 }

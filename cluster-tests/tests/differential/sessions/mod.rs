@@ -35,7 +35,7 @@ use crate::differential::{
 
 /// After this time a reply or a push counts as missing.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A short timeout while a failing session is minimised, which hits it often. The result is confirmed with `TIMEOUT`.
+/// A short timeout for minimising a failing session, where many runs time out. The result is confirmed with `TIMEOUT`.
 const TIMEOUT_WHILE_SHRINKING: Duration = Duration::from_millis(100);
 const SHRINKING_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -118,8 +118,8 @@ struct SessionComparer {
     rondache: Server,
     /// A connection to the owner of the keys, if that is not the entry node.
     owner: Option<Wire>,
-    /// For each connection, the keys that Rondache has invalidated since their last read. It need not invalidate them
-    /// again when Valkey does. This happens because invalidations from another node can be late or superfluous.
+    /// For each connection, the keys that Rondache has invalidated since their last read. An invalidation from another
+    /// node can be late or superfluous, so such a key needs no second invalidation when Valkey sends one.
     dropped: [BTreeSet<String>; CONNECTIONS],
     /// Whether each connection caches only what follows `CLIENT CACHING YES`.
     opts_in: [bool; CONNECTIONS],
@@ -171,7 +171,7 @@ impl SessionComparer {
         session
     }
 
-    /// Returns the first difference, and removes the steps after it.
+    /// Runs a session on both servers. Returns the first difference as an error, and removes the steps after it.
     fn run_session(&mut self, session: &mut Vec<Step>, timeout: Duration) -> Result<(), String> {
         self.valkey.begin_session(TEST_TIMEOUT);
         self.rondache.begin_session(timeout);
@@ -255,7 +255,7 @@ impl SessionComparer {
         if poll_until(timeout, is_blocked) { Ok(()) } else { Err(format!("#{at} is blocked only in Valkey")) }
     }
 
-    /// Returns what the connection has received from Valkey and from Rondache.
+    /// Compares what connection `at` receives from Valkey and from Rondache. Returns both in this order if they match.
     fn compare_connection(
         &mut self,
         step: &Step,
@@ -273,8 +273,8 @@ impl SessionComparer {
         let mut expected = mem::take(&mut reference.received);
         let has_pushes = |found: &Received| {
             let is_dropped = |key: &String| {
-                // Another node's invalidation of all keys can arrive steps after the flush. It replaces the key's own
-                // invalidation, unless it overtakes the reply that fills the cache.
+                // After a flush, another node's invalidation of all keys (`*`) can arrive several steps late. Accept it
+                // in place of this key's invalidation, unless it came before the reply that cached the key.
                 let follows_read = |replies_before: &usize| {
                     at != step.connection
                         || *replies_before >= expected.invalidated[key]
@@ -334,7 +334,7 @@ fn are_replies_equivalent(expected: &[Value], found: &[Value], ids: &BTreeSet<(i
     expected.len() == found.len() && expected.iter().zip(found).all(is_same)
 }
 
-/// Returns whether `holds` became true in time. Each try waits for a server's reply.
+/// Returns whether `holds` became true in time. It does not sleep, because each call of `holds` waits for a server.
 fn poll_until(timeout: Duration, mut holds: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !holds() {

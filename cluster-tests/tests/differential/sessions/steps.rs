@@ -73,7 +73,8 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// The position of the last command whose reply shows the key's value. In a transaction that is the last command.
+    /// The index of the last command that reads `key`. If the step is a transaction, returns the index of the step's
+    /// last command instead, because a queued read has no value in its own reply.
     pub(super) fn last_read_of(&self, key: &str) -> Option<usize> {
         let is_name = |word: &&str| !["EVAL", "FCALL"].iter().any(|script| word.starts_with(script));
         let reads_key = |command: &String| {
@@ -92,7 +93,8 @@ struct Generator {
     rng: Rng,
     /// The connection that got the last blocking command.
     waiter: usize,
-    /// Connections with BCAST and NOLOOP run no scripts: Valkey would invalidate the keys that these write.
+    /// The connections that track with BCAST and NOLOOP. They run no scripts, because Valkey would send them
+    /// invalidations for their own scripts' writes.
     without_scripts: Vec<usize>,
     /// The connection of the current step.
     connection: usize,
@@ -110,8 +112,8 @@ impl Generator {
         Step { connection: self.connection, commands }
     }
 
-    /// A connection's first commands. Only these turn tracking on: after `OFF` and `ON`, Valkey would invalidate
-    /// earlier reads.
+    /// A connection's first commands. Tracking is turned on only here: if it were turned off and on again, Valkey would
+    /// still send invalidations for keys that were read before.
     fn connection_setup_commands(&mut self) -> Vec<String> {
         let tracking = format!("CLIENT TRACKING {}", pick_from_list(&mut self.rng, TRACKING_OPTIONS));
         if tracking.contains("BCAST") && tracking.contains("NOLOOP") {

@@ -73,8 +73,8 @@ impl ReplyEncoder {
         Self { table_at, count, done: 0, from: buf.len() }
     }
 
-    /// Records the bytes appended to `buf` since the last call as one reply. Discards them if all replies are already
-    /// there.
+    /// Records the bytes appended to `buf` since the last call as one reply. Discards these bytes if the payload
+    /// already has the number of replies that was passed to `begin`.
     pub fn end_reply(&mut self, buf: &mut Vec<u8>, status: Status) {
         if self.done == self.count {
             return buf.truncate(self.from);

@@ -49,8 +49,8 @@ pub struct RequestOptions {
     /// The client's id, if the requests use state that the receiving node keeps for it, such as watched keys. Otherwise
     /// 0.
     pub client: u64,
-    /// The client's id for the shield's leases, for reads that need no other state at the receiver. 0 if unused or
-    /// `client` is set.
+    /// Identifies the client as the holder of a lease, if its read gets one. Used instead of `client` for reads that
+    /// need no other state at the receiver. 0 if unused, or if `client` is set.
     pub reader: u64,
     /// Whether the reader can wait for a value that another client is loading.
     pub patience: LoadWaitMode,
@@ -82,7 +82,7 @@ pub struct ForwardEncoder {
     /// Where the header of the open group begins.
     group_at: Option<usize>,
     manner: RequestOptions,
-    /// The `WriteId::number` that continues the open group, whose requests must be numbered consecutively.
+    /// The `WriteId::number` that the next request needs to join the open group: a group's numbers are consecutive.
     next_number: u64,
     count: u16,
 }

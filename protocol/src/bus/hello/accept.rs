@@ -116,7 +116,7 @@ impl PendingAdmission {
 
     fn seal_answer(&mut self, body: &Result<AnswerBody, Refusal>) -> Result<Vec<u8>, HelloError> {
         let mut sealed = [0; HELLO_LEN_MAX];
-        // The body is shorter than a message may be, so encoding cannot fail.
+        // Encoding `body` cannot fail: it is far shorter than `MESSAGE_LEN_MAX`.
         let len = self.noise.write_message(&codec::encode(body).unwrap_or_default(), &mut sealed)?;
         Ok(encode_handshake_frame(kind::ANSWER, &sealed[..len]))
     }

@@ -55,7 +55,7 @@ impl Dialer {
         noise.read_message(ephemeral, &mut said).map_err(|_| not_rondache)?;
         let (purpose, cluster, from) = (self.purpose, self.local.cluster, self.local.identity);
         let body = codec::encode(&HelloBody { version, purpose, cluster, from, padding: padding() });
-        // The body is shorter than a message may be, so encoding cannot fail.
+        // Encoding `body` cannot have failed: it is far shorter than `MESSAGE_LEN_MAX`.
         let len = noise.write_message(&body.unwrap_or_default(), &mut said)?;
         Ok((
             DialerAwaitingAnswer { dialer: self, version, noise: noise.into_transport_mode()? },

@@ -37,7 +37,7 @@ pub enum Refusal {
         /// The refusing side's cluster.
         mine: ClusterId,
     },
-    /// The keys differ. A key is derived from the secret and the cluster's name.
+    /// The nodes have different cluster keys, so their cluster secrets or cluster names differ.
     #[error("its cluster-secret or its cluster-name is another")]
     WrongSecret {
         /// The refusing side's cluster. A restarted node needs it to tell its own cluster from another one
@@ -67,8 +67,8 @@ pub enum Refusal {
         "without a cluster-secret nodes form a cluster on loopback addresses only: give all nodes the same --cluster-secret"
     )]
     NoSecret,
-    /// The refusing side requires a password of clients but has no cluster secret, so anyone could bypass it by posing
-    /// as a node.
+    /// The refusing side requires a password of clients but has no cluster secret. If it accepted other nodes, anyone
+    /// could bypass the password by posing as a node.
     #[error(
         "a node whose clients need a password or have limited permissions accepts other nodes only if it has a \
          cluster-secret, too: give all nodes the same --cluster-secret"

@@ -84,7 +84,7 @@ impl<'a> EffectWords<'a> {
         Ok(Self { count: reader.u32()?, bytes: reader.0 })
     }
 
-    /// The bytes that [`EffectWords::append_word_ranges`] point into.
+    /// The encoded words. The ranges from [`EffectWords::append_word_ranges`] are offsets into this slice.
     #[must_use]
     pub const fn bytes(&self) -> &'a [u8] {
         self.bytes
@@ -144,7 +144,7 @@ pub struct SlotCopyStart<'a> {
     pub rejoin: Option<PartialCopy<'a>>,
 }
 
-/// A copy for a node that has most of the keys already.
+/// A slot copy that sends only the keys that may differ, to a node that has the slot's other keys already.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartialCopy<'a> {
     /// The epoch and effect count that the receiver reported for the slot. It refuses the copy if they have changed
@@ -232,8 +232,8 @@ pub enum Record<'a> {
         /// The entries, oldest first.
         changes: Vec<Change>,
     },
-    /// Sent after the last effect of a parked slot. Its acknowledgement tells the owner that the replica has all
-    /// effects.
+    /// Sent after a slot's last effect when the owner pauses the slot's commands, as in a handoff. The acknowledgement
+    /// of this record shows the owner that the replica has all effects.
     CaughtUp {
         /// The slot.
         slot: u16,
@@ -433,7 +433,7 @@ pub fn put_entry(buf: &mut Vec<u8>, entry: &KeyRecord<'_>) {
     });
 }
 
-/// Appends the reply of a write.
+/// Appends a remote write's id and reply without its effect, so that the replica can reply to a retry.
 pub fn put_write_reply(buf: &mut Vec<u8>, slot: u16, epoch: u64, write: &WriteWithReply<'_>) {
     put_record(buf, kind::WROTE, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
@@ -507,12 +507,13 @@ pub fn put_part(buf: &mut Vec<u8>, bytes: &[u8], is_last: bool) {
     });
 }
 
-/// Appends a marker. Its acknowledgement means that the replica has applied all effects of a parked slot.
+/// Appends a `Record::CaughtUp`. Its acknowledgement means that the replica has applied all of the slot's effects.
 pub fn put_caught_up(buf: &mut Vec<u8>, slot: u16) {
     put_record(buf, kind::CAUGHT_UP, |buf| buf.extend_from_slice(&slot.to_le_bytes()));
 }
 
-/// Appends the changes that make a key's earlier value wrong. Appends nothing if there are none.
+/// Appends a `Record::Changes` with those `changes` that make a key's older value on another node stale. Appends
+/// nothing if there are none.
 pub fn put_changes(buf: &mut Vec<u8>, slot: u16, epoch: u64, changes: &[Change]) {
     let mut outdating = changes.iter().filter(|change| change.kind.outdates_earlier_value()).peekable();
     if outdating.peek().is_none() {

@@ -93,7 +93,7 @@ pub(super) const fn index_of(name: &str) -> u16 {
     panic!("no command of that name")
 }
 
-/// Equality in constants, where `==` isn't available on slices.
+/// Compares two byte slices in a `const fn`, where `==` is not available for slices.
 const fn bytes_equal(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;

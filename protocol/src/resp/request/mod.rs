@@ -53,8 +53,8 @@ impl RequestLimits {
         }
     }
 
-    /// Whether these are the limits before authentication, which have their own errors. The values are enough to tell,
-    /// because `proto-max-bulk-len` cannot be set this low.
+    /// Whether these are the limits for unauthenticated clients, which get other error texts. No flag is needed for
+    /// this, because `proto-max-bulk-len` cannot be set this low.
     const fn are_unauthenticated(&self) -> bool {
         self.bulk_len_max <= UNAUTHENTICATED_BULK_LEN_MAX && self.args_max <= UNAUTHENTICATED_ARGS_MAX
     }
@@ -369,7 +369,7 @@ impl RequestParser {
         Ok(ParseStep::Request { argc, end })
     }
 
-    /// Reads the header of the next argument.
+    /// Parses the `$` header of the next argument, and returns the argument's length. `None`: the header is incomplete.
     fn take_bulk_header(&mut self, rest: &[u8]) -> Result<Option<usize>, ProtocolError> {
         let pos = self.place.pos;
         match rest.get(pos) {
@@ -446,9 +446,9 @@ impl RequestParser {
     }
 }
 
-/// Reads a header of up to four digits, `*3\r\n` or `$16\r\n`, and returns its number and its length. `None` means that
-/// the general path must parse it, not that it is malformed. Reading five bytes is safe, because no whole request is
-/// shorter.
+/// Parses a header of up to four digits, such as `*3\r\n` or `$16\r\n`. Returns its number, and its length in bytes.
+/// `None` means that the general path must parse the header, not that it is malformed. That is also the result if
+/// `rest` has fewer than five bytes.
 #[inline(always)]
 fn parse_short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
     let [first, a, b, c, d] = rest.first_chunk::<5>()?;

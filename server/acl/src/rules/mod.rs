@@ -193,7 +193,7 @@ fn apply_selector_rule(selector: &mut Selector, rule: &str) -> Result<(), RuleEr
     Ok(())
 }
 
-/// Parses `R`, `W` or both, in any case.
+/// Parses the `R`, `W` or `RW` of a rule such as `%RW~key` (case-insensitive).
 fn read_rights(text: &str) -> Result<KeyRights, RuleError> {
     let mut rights = KeyRights::empty();
     for letter in text.chars() {
@@ -210,7 +210,7 @@ fn read_rights(text: &str) -> Result<KeyRights, RuleError> {
     if rights.is_empty() { Err(RuleError::Syntax) } else { Ok(rights) }
 }
 
-/// Whether a name or a pattern can be written into a list of rules.
+/// Whether `text` has no whitespace and no NUL. Only such a name or pattern fits into a space-separated list of rules.
 #[must_use]
 pub(crate) fn is_one_word(text: &str) -> bool {
     !text.contains(|char: char| char.is_ascii_whitespace() || matches!(char, '\0' | '\x0b'))

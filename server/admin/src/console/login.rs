@@ -55,7 +55,7 @@ fn authorization_credential<'h>(headers: &'h HeaderMap, scheme: &str) -> Option<
     given.eq_ignore_ascii_case(scheme).then_some(credential)
 }
 
-/// Checks `user:password` in Base64 (RFC 7617). A wrong password has the same consequences as in AUTH.
+/// Checks `user:password` in Base64 (RFC 7617). As in AUTH, a failure is logged, and repeated failures are delayed.
 async fn check_password(
     node: &Node,
     basic: &str,

@@ -58,7 +58,7 @@ const SECURITY_HEADERS: [(header::HeaderName, &str); 3] = [
 
 /// How often to check whether the other members have answered the request for their details.
 const MEMBER_DETAILS_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The largest number of hot keys, and of slow commands.
+/// The largest number of rows in the console's tables of hot keys and of slow commands.
 const TABLE_ROWS_MAX: usize = 20;
 
 struct Console {

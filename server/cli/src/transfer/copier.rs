@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{Target, client::Requests};
 
-/// One pipeline has at most this many keys, and about this many bytes.
+/// One pipeline to a server has at most this many keys, and about `BATCH_BYTES` bytes of values.
 pub(super) const BATCH_KEYS: usize = 512;
 const BATCH_BYTES: usize = 1024 * 1024;
 
@@ -78,7 +78,8 @@ pub(super) struct Copier<'a> {
     written: HashSet<u128>,
     /// The function libraries that were written, as a map from source code to name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// The names of the streams that were written.
+    /// The written keys of type stream. The tracker copies them again at the end, because changes of consumer groups
+    /// cause no invalidation.
     pub(super) streams: BTreeSet<Bytes>,
 }
 
@@ -392,7 +393,7 @@ impl<'a> Copier<'a> {
         self.scan_key_names(false, None, |this, db, mut keys| {
             check()?;
             keys.retain(|key| job.transfer.follows || this.has_written(db, key));
-            // Query only databases in which the source has keys. It may refuse to select any other.
+            // Query only databases in which the source has keys: the source may refuse SELECT for any other database.
             if databases.iter().any(|(used, _)| *used == db) {
                 keys = this.source()?.missing_keys(db, keys)?;
             }
@@ -472,7 +473,8 @@ pub(super) fn decode_dump_payload(payload: &[u8]) -> Option<rdb::RestoredValue<'
     rdb::restore(payload, &EncodingLimits::default(), RestoreChecks::ALL).ok()
 }
 
-/// Calls `visit` with the live keys of an RDB file, and `other` with all other records.
+/// Calls `visit` with batches of an RDB file's unexpired keys, and `other` with all other records. Returns the bytes
+/// that were read beyond the file's end.
 fn read_rdb_in_batches(
     rdb: &mut dyn Read,
     mut other: impl FnMut(Record<'_>),

@@ -32,7 +32,7 @@ use super::{
 /// A digest of keys with their values and deadlines.
 #[derive(Default, PartialEq, Eq)]
 struct ContentDigest {
-    /// Fields that have expired by this time do not count.
+    /// When the export began. Hash fields that had expired by then are left out of the digest.
     began_ms: u64,
     keys: u64,
     digest: u128,

@@ -100,7 +100,7 @@ fn file_error(path: &Path, error: impl std::fmt::Display) -> TransferError {
     TransferError::Other(format!("{}: {error}", path.display()))
 }
 
-/// Copies, and prints a summary. `is_stopped` is set by a signal.
+/// Runs the import or export, and prints a summary. `is_stopped` is set by a signal.
 ///
 /// # Errors
 /// The copy has failed, has left out keys, or differs from its source.

@@ -183,7 +183,8 @@ impl ServerConnection {
             ))
         };
         let mut counts: BTreeMap<usize, u64> = self.info_fields("keyspace")?.into_iter().filter_map(parse).collect();
-        // INFO leaves out the keys of a member that does not reply. DBSIZE waits for the failover.
+        // On Rondache, use DBSIZE too: INFO omits the keys of a member that does not reply, whereas DBSIZE waits for
+        // that member's failover.
         for db in 0..if self.members.is_empty() { 0 } else { rondache_store::DATABASES } {
             match self.query_in_db(db, &[b"DBSIZE"]) {
                 Ok(Value::Integer(keys)) => _ = counts.insert(db, keys.unsigned_abs()),

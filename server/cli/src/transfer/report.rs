@@ -70,8 +70,8 @@ impl Report {
         self.state.lock().sources = count;
     }
 
-    /// Starts `step` unless it is running already, and adds `keys` to its total. The sources of a cluster share the
-    /// bar.
+    /// Shows `step` on the progress bar unless it is running already, and adds `keys` to its total. All nodes of a
+    /// source cluster share one bar.
     pub(super) fn begin_step(&self, step: &'static str, keys: u64) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.step, step) != step {
@@ -83,7 +83,7 @@ impl Report {
         self.bar.inc_length(keys);
     }
 
-    /// Begins a step that reads a file.
+    /// Starts `step` on the progress bar for a file of `len` bytes. Returns a reader that advances the bar.
     pub(super) fn begin_file_step<R: Read>(&self, step: &'static str, len: u64, file: R) -> impl Read + use<R> {
         self.begin_step(step, len);
         self.state.lock().counts_bytes = true;
@@ -183,7 +183,8 @@ impl Report {
         add_key_under_reason(&mut self.state.lock().different, how, key);
     }
 
-    /// Prints the summary. A copy that has left out keys, or differs, has failed.
+    /// Prints the summary. Returns an error if `copied` is one, if keys could not be copied, or if the destination
+    /// differs from the source.
     pub(super) fn finish(&self, copied: Result<()>) -> Result<()> {
         self.bar.finish_and_clear();
         let state = self.state.lock();

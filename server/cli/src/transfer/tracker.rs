@@ -44,7 +44,7 @@ impl Tracker {
         Ok(Self { link, dirty: BTreeSet::new(), is_flushed: false })
     }
 
-    /// Takes all invalidations that the server has made so far.
+    /// Reads all invalidations that the server has sent so far, and records them in `dirty` and `is_flushed`.
     fn drain_invalidations(&mut self) -> Result<()> {
         self.link.send(&Requests::single(&[b"PING"]))?;
         while let Value::Push(push) = self.link.receive()? {
@@ -75,7 +75,7 @@ impl Tracker {
     }
 }
 
-/// Copies all keys, and follows the source until a signal has come. After a flush or a broken link it begins again.
+/// Copies all keys, and then their changes until a signal stops this tool. Starts over after a flush or a broken link.
 pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
     let (job, mut broken) = (copier.job, None::<Instant>);
     loop {
@@ -94,7 +94,8 @@ pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
     }
 }
 
-/// Uses one connection until it breaks, or the copy is complete. `has_old`: the destination has an earlier copy.
+/// Copies all keys and then their changes, until the tracker's connection breaks or this tool is stopped. `has_old`:
+/// the destination has keys from an earlier attempt, which are deleted first.
 fn copy_and_track_changes(
     copier: &mut Copier<'_>,
     tracker: &mut Tracker,
@@ -105,7 +106,8 @@ fn copy_and_track_changes(
     if has_old {
         copier.check_source_has_keys()?;
     }
-    // Wait for the invalidation of all keys that a cluster sends when tracking starts, or it would cause a second copy.
+    // A cluster invalidates all keys when tracking starts. Consume that message now: if it arrived during the copy, all
+    // keys would be copied again.
     thread::sleep(INVALIDATION_WAIT);
     tracker.drain_invalidations()?;
     tracker.is_flushed = true;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::placement::Placement;
 use crate::{ownership::Message, table::exchange::RowBatch};
 
-/// A batch of [`CoordinatorMessage::Slots`] ends when it has this many changes.
+/// A [`CoordinatorMessage::Slots`] batch is full once its messages' change lists have this many entries in total.
 pub const CHANGES_PER_BATCH_MAX: usize = 64 * 1024;
 
 /// A message from one coordinator to another.

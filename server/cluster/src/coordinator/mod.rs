@@ -363,7 +363,7 @@ impl Coordinator {
         self.publishing.schedule_at(now_ms);
     }
 
-    /// Sets how many handoffs may begin in one tick.
+    /// Sets how many handoffs may begin per tick in the whole cluster.
     pub fn set_handoffs_max(&mut self, handoffs_max: usize) {
         self.settings.handoffs_max = handoffs_max;
     }

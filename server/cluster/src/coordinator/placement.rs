@@ -232,8 +232,8 @@ impl Coordinator {
                 self.publishing.schedule_at(now_ms + self.settings.placement_debounce_ms);
             }
             if !placement.includes_node(&self.me) {
-                // Wait for a corrected placement: the publisher may have been briefly cut off without this node
-                // noticing.
+                // The placement omits this node, perhaps because its publisher was briefly cut off. Wait for a
+                // corrected one.
                 self.publishing.expect_new_placement(now_ms + self.settings.placement_wait_ms);
             }
             self.placement = Some(placement);

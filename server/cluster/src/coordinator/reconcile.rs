@@ -351,7 +351,7 @@ impl Coordinator {
         self.reconcile.unreachable.contains(member)
     }
 
-    /// Whether slots may have other replicas than the planned ones.
+    /// Whether replicas may deviate from the placement: a member is unreachable, or replicas are made without a quorum.
     fn may_ignore_placement(&self) -> bool {
         self.reconcile.copies_without_quorum || !self.reconcile.unreachable.is_empty()
     }

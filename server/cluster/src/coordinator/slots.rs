@@ -111,8 +111,8 @@ impl Coordinator {
         let outputs = step(&mut state, &mut row, input, &context);
         self.slots.unproven += usize::from(state.is_unproven_after_freeze());
         self.reconcile.update_fills_per_peer(&was_filling, state.copy_targets());
-        // Rebalance again if the slot resumed serving, a copy ended, or the claim was confirmed. The row may show none
-        // of these.
+        // Queue the slot for rebalancing if it resumed serving, a copy ended, or its claim was confirmed. These events
+        // need not change the row, so comparing the rows is not enough.
         let is_freer =
             !was_serving || state.copy_targets().len() < was_filling.len() || !was_settled && state.is_settled(&row);
         if state.is_serving() && (is_freer || row != before) {

@@ -44,7 +44,7 @@ pub(super) struct RefusedConnectionReports {
 }
 
 impl RefusedConnectionReports {
-    /// Records that `by` found the address of `of` refusing. Returns whether that is new.
+    /// Records that `of` has refused a connection from `by`. Returns whether this report is new.
     pub(super) fn add(&mut self, of: Identity, by: Identity, now_ms: u64) -> bool {
         self.found_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS);
         self.found_ms.insert((of, by), now_ms).is_none()
@@ -109,7 +109,7 @@ impl Membership {
         }
     }
 
-    /// Declares the member dead if enough members found its address refusing.
+    /// Declares `of` dead if it has refused connections from enough members.
     fn declare_dead_if_confirmed(&mut self, of: Identity) {
         let me = self.me.identity;
         let others = self.states.live().map(|state| state.gossip_id.identity).filter(|identity| *identity != of);

@@ -36,8 +36,8 @@ impl Step<'_> {
     }
 
     pub(super) fn on_row_as_owner(&mut self, row: Row) {
-        // A better row with this node as owner is a delayed handoff: this node has already taken the slot by failover.
-        // Decline the handoff.
+        // A higher-ranked row that names this node as owner is a delayed handoff: this node has already taken the slot
+        // by failover. Decline the handoff.
         let is_late_handoff = row.owner == self.context.me && supersedes(&row, self.row);
         let row = if is_late_handoff { row.with_owner_resigned() } else { row };
         if row.owner != self.context.me && supersedes(&row, self.rival().unwrap_or(self.row)) {
@@ -45,8 +45,8 @@ impl Step<'_> {
         }
     }
 
-    /// After a freeze, parks the slot if a member claims it, even with a lesser row. That rival has served clients
-    /// meanwhile, so this node needs the rival's changes first.
+    /// After a freeze, parks the slot if another member claims it, even with a lower-ranked row. That rival has served
+    /// clients meanwhile, so this node needs the rival's changes first.
     pub(super) fn await_changes_after_freeze(&mut self, rival: Identity) {
         let witnesses = self.context.witnesses;
         let was_awake = witnesses.known_before.contains(&rival) && !witnesses.also_frozen.contains(&rival);
@@ -67,12 +67,13 @@ impl Step<'_> {
         self.owner_state_mut().wait = Some(ParkReason::Dispute(rival));
     }
 
-    /// Whether this node goes on without a dead rival. It waits `ANSWER_TIMEOUT_MS` first, because a live rival may still
-    /// look dead just after a partition.
+    /// Whether to stop waiting for a rival owner because it is dead. This node waits `ANSWER_TIMEOUT_MS` first, because
+    /// a live rival may still look dead just after a partition.
     pub(super) fn gives_up_on(&self, rival: &Identity) -> bool {
         match self.standing(rival) {
             Standing::Alive | Standing::Unknown => false,
-            // The slot would begin empty, although the rival may return with its keys.
+            // Keep waiting: this node was frozen, so it would have to start the slot empty, although the rival may
+            // return with its keys.
             Standing::Missing if self.slot.lacks_proof && self.context.policy == PartitionPolicy::Majority => false,
             Standing::Missing | Standing::Ended | Standing::Gone => self.slot.waited_ms >= ANSWER_TIMEOUT_MS,
         }

@@ -50,15 +50,15 @@ use crate::{
 const ASK_RETRY_MS_MIN: u32 = 100;
 /// The longest retry interval of an unanswered `Message::Ask`.
 const ASK_RETRY_MS_MAX: u32 = 1_000;
-/// How long a handoff pauses a slot while the replicas catch up. With a longer network round trip, handoffs always
-/// fail.
+/// The longest that a handoff pauses a slot while the replicas catch up. If a network round trip takes longer than
+/// this, handoffs always fail.
 const CATCH_UP_TIMEOUT_MS: u32 = 400;
 /// How long a node waits for another node's answer before it proceeds without the answer.
 const ANSWER_TIMEOUT_MS: u32 = 800;
 /// How long to wait for a node that is in a row but not in the view, because it may have just joined. After this time
 /// it counts as forgotten.
 const UNKNOWN_NODE_WAIT_MS: u32 = 5_000;
-/// After several nodes were frozen together, how long a slot waits for a member that may continue later than they did.
+/// After several nodes were frozen together, how long a slot waits for a silent member, which may still be frozen.
 const LATE_THAW_WAIT_MS: u32 = 5_000;
 /// How long a whole database waits for its unreachable owner or replicas before it starts empty, under
 /// [`PartitionPolicy::Available`].
@@ -130,7 +130,8 @@ pub struct Report {
     /// The row's learners (nodes with data that is not in sync) that the sender considers alive.
     pub live_learners: Vec<Identity>,
     /// The sender's change list. Set if the sender has diverged or fallen behind, and asks the receiver to catch it up.
-    /// Also set if it has lost such data to an earlier owner, which may not have passed the changes on.
+    /// Also set to resend a list that went to an earlier owner, because that owner may have died without replicating
+    /// the changes.
     pub changes: Option<Arc<ChangeList>>,
 }
 
@@ -189,7 +190,8 @@ pub enum Input {
     HandOff(Identity),
 }
 
-/// Something that the caller has to do. It carries out all orders first, with no command between them.
+/// An action for the caller of `step`. The caller must execute all storage orders first, and let no client command run
+/// between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Pass an order to the storage.
@@ -267,7 +269,8 @@ impl Slot {
         matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Transfer { theirs: None, .. }), .. }))
     }
 
-    /// Whether this node has parked the slot for long, because members have not answered since a freeze.
+    /// Whether this owner's slot is still parked after a freeze, and has waited at least `LATE_THAW_WAIT_MS` for
+    /// members to confirm that its data is current.
     #[must_use]
     pub fn lacks_witnesses(&self) -> bool {
         self.lacks_proof && self.is_owner() && !self.is_serving() && self.waited_ms >= LATE_THAW_WAIT_MS
@@ -323,7 +326,8 @@ impl Slot {
         self.owner_state().map_or(&[], |owner| &owner.filling)
     }
 
-    /// Builds this node's report for the node `to`, and keeps its change list. `None`: the slot's shard is busy.
+    /// Builds this node's report for the node `to`. Remembers any change list in the report, so that it can be resent
+    /// to a later owner. Returns `None` if the slot's shard is busy.
     pub fn report(
         &mut self,
         row: &Row,
@@ -530,7 +534,7 @@ impl Step<'_> {
         self.out.push(Output::Order(order));
     }
 
-    /// Resets the retry timer, so that the next questions are sent at once.
+    /// Resets the slot's waiting time and retry timer, so that the next `Message::Ask` is sent at once.
     fn restart_wait(&mut self) {
         (self.slot.waited_ms, self.slot.has_timer) = (0, false);
     }

@@ -43,7 +43,7 @@ pub(super) enum ParkReason {
     Dispute(Row),
     /// The data is from before a freeze, and no quorum has answered yet to prove it current.
     Proof,
-    /// The data is from before a freeze, and this rival with a lesser row has not sent its change list yet.
+    /// The data is from before a freeze, and this rival owner, whose row ranks lower, has not sent its change list yet.
     Changes(Identity),
 }
 
@@ -304,7 +304,8 @@ impl Step<'_> {
             // Count the vote as no if the sender sees a former replica alive that this node takes for dead. Confirming
             // would drop that replica, which this node may just not have rediscovered yet after a partition.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
-            // Just after a freeze, ask again. Confirming would drop a former replica whose request to return was ignored.
+            // Count the vote as no while this node recovers from a freeze, so that the sender is asked again. Former
+            // replicas' requests to rejoin are ignored meanwhile, and confirming the claim would drop those replicas.
             let agrees = agrees && self.freshness_verdict() != Verdict::Wait;
             let answers = &mut self.owner_state_mut().answers;
             answers.retain(|(node, _)| *node != from);

@@ -11,10 +11,11 @@ use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate:
 use super::{Message, Output, Slot, Step};
 use crate::storage::Data;
 
-/// A kept list ages by a day at most, because the store's clock wraps. Too low an age never makes a value wrong.
+/// The most that is added to the ages of a stored list's changes: one day, because the store's clock wraps. A change
+/// that seems too recent at worst deletes a key that could have stayed.
 const ADDED_AGE_MS_MAX: u64 = 86_400_000;
 
-/// A change list of this node, and the owner that was last sent it.
+/// A change list that this node has sent to `owner`. It is kept so that it can be resent if that owner dies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct ToldChanges {
     owner: Identity,
@@ -24,11 +25,12 @@ pub(super) struct ToldChanges {
 }
 
 impl ToldChanges {
-    /// Keeps the changes of `sent` that outdate values. `None` if it has none.
+    /// Stores those changes of `sent` that make older values on other nodes stale. Returns `None` if there are none.
     pub(super) fn keep(sent: &ChangeList, owner: Identity, kept_at_ms: u64) -> Option<Box<Self>> {
         let changes =
             Vec::from_iter(sent.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()));
-        // An incomplete list keeps an owner of version 0.1 from trying a partial resync.
+        // Mark the list as incomplete (`complete_from`), so that an owner that runs version 0.1 does not try a partial
+        // resync from it.
         let list = ChangeList { history: sent.history.clone(), at: sent.at, complete_from: u64::MAX, changes };
         (!list.changes.is_empty()).then(|| Box::new(Self { owner, list: Arc::new(list), kept_at_ms }))
     }
@@ -43,7 +45,7 @@ impl ToldChanges {
 }
 
 impl Slot {
-    /// The kept change list, unless `owner` has got it.
+    /// The change list that this node has sent to an earlier owner, and still has to send to `owner`.
     pub(super) fn changes_owed_to(&self, owner: Identity) -> Option<&ToldChanges> {
         self.told.as_deref().filter(|told| told.owner != owner)
     }
@@ -67,7 +69,8 @@ impl Step<'_> {
         }
     }
 
-    /// Merges a change list whose sender no longer has the data, and confirms that. The sender's role stays as it is.
+    /// Merges a change list that `from` had already sent to an earlier owner, and confirms the merge to `from`. That
+    /// node no longer has the data that the list describes, so its role does not change.
     pub(super) fn merge_retold_changes(&mut self, from: Identity, theirs: Arc<ChangeList>, mine: &ChangeList) {
         if self.slot.is_serving() && self.merge_changes(from, &theirs, mine) {
             self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));

@@ -34,7 +34,7 @@ trait AssignableItems {
 /// in different zones, its zone.
 struct NodesWithRoom<'a> {
     points: Vec<Point>,
-    /// For each point, the next one to try if its node is full. The search shortens these chains as it follows them.
+    /// For each point on the ring, the next point to try if its node is full. Searches shorten these chains.
     next: Vec<u32>,
     room: Vec<u32>,
     keys: &'a [u16],
@@ -108,7 +108,7 @@ impl<'a> NodesWithRoom<'a> {
         left
     }
 
-    /// A heap entry: an item and the point that would get it. The entry with the shortest distance comes first.
+    /// Builds a heap entry for an item and its candidate point on the ring. The shortest ring distance pops first.
     fn heap_entry(&self, slot_at: u64, item: u32, point: usize) -> Reverse<(u64, u32, usize)> {
         Reverse((self.points[point].position.wrapping_sub(slot_at), item, point))
     }

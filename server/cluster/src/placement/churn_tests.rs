@@ -30,7 +30,7 @@ enum NodeMix {
     Equal,
     /// Weights 0.5 to 4.
     Weighted,
-    /// Weights 0.5 to 2 in three zones that are kept about equally strong.
+    /// Weights 0.5 to 2, in three zones whose total weights are kept about equal.
     Zoned,
 }
 
@@ -118,7 +118,7 @@ impl Churn {
         ["a", "b", "c"].into_iter().min_by_key(|zone| self.zone_weight(zone)).unwrap_or_default().to_owned()
     }
 
-    /// A random node. With zones, one from the strongest zone, so that the zones stay about equal.
+    /// The index of a random node. With zones, it is from the zone with the most weight, to keep the zones about equal.
     fn pick_leaving_node(&mut self) -> usize {
         let strongest = ["a", "b", "c"].into_iter().max_by_key(|zone| self.zone_weight(zone)).unwrap_or_default();
         let may_go = |at: &usize| self.kind != NodeMix::Zoned || self.nodes[*at].zone == strongest;

@@ -46,7 +46,7 @@ pub fn effective_weights(members: &[&MemberInfo]) -> Vec<u32> {
 /// The holders of the large whole databases, and the weights that result for all other slots.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
-    /// Each member's weight for all other slots.
+    /// Each member's weight for placing the slots that hold no large whole database.
     pub weights: Vec<u32>,
     /// The slot of each large whole database, with its owner and then its replicas.
     pub whole_databases: Vec<(u16, Vec<Identity>)>,

@@ -43,7 +43,7 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<ReplicaPartners
         return None;
     }
     let mean = usize::from(SLOTS).div_ceil(count);
-    // Spread the replicas of an owner with many slots over more nodes, so that its portions fit on any node.
+    // Give an owner with many slots more partners, so that each partner's part of its replicas fits on any node.
     let wanted = |owned: u32| (least * (owned as usize + mean / 8) / mean).clamp(least, count - 1);
     let wanted: Vec<usize> = loads.load.iter().map(|&owned| wanted(owned)).collect();
     let part = |(owned, wanted): (&u32, &usize)| (owned * draft.replica_count as u32).div_ceil(*wanted as u32);
@@ -117,7 +117,7 @@ impl PartnerChooser<'_> {
                 self.draft.zones[usize::from(from)] == self.draft.zones[usize::from(to)]
                     || self.zone_penalty(owner, to) == 0
             };
-            // Give up separate zones only if the donor is above its upper bound and the receiver below its lower bound.
+            // Let a slot's holders share a zone only if `from` has over 110 % of its fair share, and `to` under 90 %.
             let is_forced =
                 |from| self.loads.is_above(from, LoadLevel::Most) && self.loads.is_below(to, LoadLevel::Least);
             let possible = parts.filter(helps).filter(|&(owner, from, _)| is_apart(owner, from) || is_forced(from));

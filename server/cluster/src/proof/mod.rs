@@ -70,7 +70,7 @@ pub enum StalenessReason {
     NotConfigured,
 }
 
-/// The origin of a node's data, and the evidence about it.
+/// Where a node's data comes from, and the facts that show whether it is current.
 #[derive(Clone, Copy)]
 pub enum FreshnessEvidence<'a> {
     /// A slot's data was in memory while the node was frozen.
@@ -83,14 +83,14 @@ pub enum FreshnessEvidence<'a> {
         is_in_sync: bool,
         /// Whether the node has compared its changes with those of a live owner since the freeze.
         is_admitted: bool,
-        /// Whether the slot still has time to wait for a member that may only continue later.
+        /// Whether the slot may keep waiting for a silent member, which may still be frozen.
         may_wait: bool,
     },
     /// The whole cluster stops, and the data is about to be saved.
     Stopping {
         /// Whether every live member has stopped serving.
         have_all_parked: bool,
-        /// Whether the node has no quorum, and a member may only be frozen or unreachable.
+        /// Whether the node has no quorum, and a member that seems dead may just be frozen or unreachable.
         is_cut_off: bool,
         /// Whether the node was frozen, and does not know yet whether the data of all its own slots is current.
         awaits_proof: bool,
@@ -105,7 +105,7 @@ pub enum FreshnessEvidence<'a> {
         offers: &'a [&'a Offer],
         /// Whether some slot has no owner yet.
         is_vacant: bool,
-        /// Whether a member is still expected to report.
+        /// Whether this node still waits for a member's report of its last run (its `Offer`).
         awaits_members: bool,
     },
 }
@@ -156,8 +156,8 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
-            // A takeover needs no quorum, but it asks the slot's holders first. So a quorum may not know that a silent
-            // holder serves the slot, unless the quorum includes another holder.
+            // A failover needs no quorum: it involves only the slot's holders (the nodes in its row). So a silent
+            // holder may be serving the slot unnoticed, unless the quorum that has replied includes another holder.
             let holders = || row.holders().filter(|node| known_before.contains(node));
             let has_ended = |node| !matches!((context.standing)(node), Standing::Alive | Standing::Missing);
             let does_quorum_know = has_quorum && (holders().any(has_answered) || holders().all(has_ended));

@@ -41,11 +41,11 @@ struct World {
     nodes: [Node; NODES],
     past: Vec<Action>,
     is_serving: bool,
-    /// The cached value, and the true one.
+    /// The cached value. `truth` is the value that clients wrote last.
     value: Option<u64>,
     truth: u64,
     loaded: Option<SnapshotFile>,
-    /// Whether losing the key is allowed, because a node has crashed or the cluster restarted without waiting for one.
+    /// Whether losing the key is allowed, because a node has crashed or the cluster restarted with a node missing.
     may_lose: bool,
     /// Injects a bug that the check must find: nodes do not record on disk that they have served clients.
     forgets_runs: bool,

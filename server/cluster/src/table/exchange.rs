@@ -35,7 +35,7 @@ struct RowRun {
 }
 
 impl RowBatch {
-    /// Splits rows into batches of at most [`BATCH_ROWS_MAX`]. If the rows are sorted by slot, the batches are smaller.
+    /// Splits rows into batches of at most [`BATCH_ROWS_MAX`]. Rows that are sorted by slot take fewer bytes.
     #[must_use]
     pub fn split_into_batches(rows: impl IntoIterator<Item = Row>) -> Vec<Self> {
         let mut batches = Vec::new();

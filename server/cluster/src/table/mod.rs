@@ -30,7 +30,7 @@ pub const HOLDERS_MAX: usize = 8;
 pub struct Claim {
     /// How often a quorum has confirmed an owner of the slot.
     pub firm: u64,
-    /// How many failovers and disputes there were since the last confirmation. 0: the claim is firm.
+    /// The number of failovers and disputes since a quorum last confirmed an owner. 0: the claim is firm.
     pub provisional: u32,
     /// Whether an owner has taken the slot without its keys since a quorum last confirmed a claim.
     pub is_empty: bool,
@@ -179,7 +179,7 @@ impl SlotTable {
         self.packed(slot).map_or(0, |packed| packed.epoch)
     }
 
-    /// Whether the owner's claim is provisional.
+    /// Whether the owner's claim is provisional: it stems from a failover or dispute, and no quorum has made it firm.
     #[must_use]
     pub fn is_provisional(&self, slot: u16) -> bool {
         self.packed(slot).is_some_and(|packed| packed.claim.provisional > 0)
@@ -196,7 +196,7 @@ impl SlotTable {
         self.node_indexes(slot).chain(learners).map(|node| self.nodes.get(node))
     }
 
-    /// The nodes in the rows. Some may be from earlier rows only.
+    /// The nodes that the rows name. May also include nodes from rows that have since been replaced.
     #[must_use]
     pub fn nodes(&self) -> &[Identity] {
         self.nodes.all()

@@ -39,9 +39,9 @@ pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
 }
 
 impl Executor<'_, '_> {
-    /// Checks whether a write may run now (`Ok(None)`). Its shards must be locked. If it must wait for a new replica,
-    /// has that replica made first, and returns where to retry. Fails without a required quorum, if a replica is out of
-    /// memory, or if there are too few replicas and waiting is not possible.
+    /// Checks whether a write may run now (`Ok(None)`). Its shards must be locked. If the write must wait for a new
+    /// replica, requests that replica with priority, and returns where to retry. Fails without a required quorum, if a
+    /// replica is out of memory, or if there are too few replicas and waiting is not possible.
     #[cold]
     pub(super) fn check_write(
         &mut self,
@@ -129,8 +129,8 @@ impl Executor<'_, '_> {
         self.scratch.unacked.append(&mut UnackedWrite::group_by_replicas(slots, wanted.max(1), &reply, nth));
     }
 
-    /// Whether the last command has deleted or replaced a key that the shield protects. Resets that flag. Always
-    /// `false` on a single node. The reply must wait for a replica then, or a failover could revive the old value.
+    /// Returns and resets the flag that the last command has deleted or replaced a shielded key. If `true`, the reply
+    /// must wait for a replica, or a failover could revive the old value. Always `false` on a single node.
     #[inline]
     pub(super) fn take_shield_invalidation(&mut self, out: &mut Vec<u8>) -> bool {
         if !self.ks.take_invalidation_flag() || !self.terms.is_clustered {
@@ -145,8 +145,8 @@ impl Executor<'_, '_> {
     }
 
     /// Appends a no-op effect to each slot that the last writes left unchanged, so that
-    /// [`Executor::hold_reply_for_acks`] has something to wait for. A DEL may find nothing because of a write that no
-    /// replica has yet, or because this node has lost the slot without knowing it.
+    /// [`Executor::hold_reply_for_acks`] has something to wait for. Such writes must wait, too: a DEL may find nothing
+    /// only because of a write that no replica has yet, or because this node has lost the slot without knowing it.
     #[cold]
     pub(super) fn append_noop_effects<'a>(
         &mut self,
@@ -201,8 +201,8 @@ impl Executor<'_, '_> {
         self.ks.clear_written_slots();
         self.ks.note_retried_write(slot);
         self.record_write_positions(session);
-        // With shield rules, wait for a replica even with `write-acks 0`: the first attempt may have changed a
-        // protected key.
+        // With shield rules, wait for a replica even with `write-acks 0`: the first attempt may have changed a shielded
+        // key.
         let may_invalidate = self.ks.is_shielding();
         if self.terms.guards_writes || may_invalidate {
             self.hold_reply_for_acks(from..out.len(), may_invalidate);

@@ -455,7 +455,7 @@ struct ExecutedRequests<'a> {
 impl<'a> ExecutedRequests<'a> {
     #[inline]
     fn add(&mut self, planned: &PreparedCommand<'a>, end: &Option<BatchEnd>) {
-        // A blocked command is counted when its reply is sent.
+        // A blocked command is added to the client's command count only when its reply is sent.
         self.count += u64::from(!matches!(end, Some(BatchEnd::Blocked(_))));
         self.last = planned.index.map(|index| (index, planned.args)).or(self.last);
     }

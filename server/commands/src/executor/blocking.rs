@@ -76,7 +76,7 @@ pub(super) fn block_on_keys(
     executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
 }
 
-/// Serves blocked commands after background work has removed their keys, or has offered them a lease.
+/// Serves blocked commands after background work has removed their keys, or has offered a waiting client a lease.
 pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace<'s>) {
     if !ks.has_ready_keys() {
         return;

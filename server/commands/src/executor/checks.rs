@@ -164,7 +164,8 @@ impl Executor<'_, '_> {
         Ok(Some(Outcome::Done))
     }
 
-    /// Refuses a transaction that has keys and also changes connection state (like HELLO). It may run on another node.
+    /// Refuses a transaction that has keys and also changes connection state (like HELLO). Such a transaction may run
+    /// on another node, which cannot change the client's connection.
     fn check_session_change(
         &self,
         session: &mut Session,
@@ -252,7 +253,8 @@ impl Executor<'_, '_> {
     }
 }
 
-/// Whether a restricted user's call needs no further check. Inlining it would slow the commands of all other users.
+/// Whether a quick ACL check already allows a restricted user's command, so that the full check can be skipped. Not
+/// inlined, because that would slow the commands of unrestricted users.
 #[inline(never)]
 pub(super) fn is_allowed_by_acl_fast_path(session: &Session, command: &Command, args: &Args<'_>) -> bool {
     session.login.is_authenticated

@@ -116,7 +116,8 @@ pub(crate) struct BatchConditions {
     pub(crate) reads_replicas: bool,
     /// Whether commands delete the expired keys that they find.
     pub(crate) role: ExpiryRole,
-    /// Whether the batch began during CLIENT PAUSE. It records no effects, so its writes must wait for the next batch.
+    /// Whether the batch began during CLIENT PAUSE. Such a batch records no effects, so its writes must wait for the
+    /// next batch even if the pause ends meanwhile.
     pub(crate) began_paused: bool,
     /// The size of request or reply from which [`Executor::log_large_request_or_reply`] must be called.
     logged_bytes_min: u64,
@@ -146,7 +147,7 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Removes what the last batch has left.
+    /// Clears the results of the last batch: `refused`, `unacked` and `written`.
     pub fn clear(&mut self) {
         self.refused.clear();
         self.unacked.clear();
@@ -256,7 +257,8 @@ impl<'e, 's> Executor<'e, 's> {
             match self.intercept_by_session_state(session, command, index, args, out) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => return outcome,
-                // As below. An error in a transaction's queue has this outcome at its EXEC.
+                // Reply `UNKNOWN` to a retry that may write: the error would imply that the first attempt did not run.
+                // Inside a transaction, EXEC gives that reply instead.
                 Err(_)
                     if self.retry_age_ms().is_some()
                         && session.transaction.is_none()
@@ -284,7 +286,7 @@ impl<'e, 's> Executor<'e, 's> {
             Err(CommandError::Pending) => return self.defer_command(spec, planned, reply_from, out),
             _ => {}
         }
-        // A blocked command is counted when its wait ends.
+        // A blocked command is counted in the statistics only when its wait ends.
         if blocked.is_none() {
             self.stats.count_call(table::counter_index_of(index, spec, args));
         }
@@ -382,7 +384,7 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.begin_command(CommandContext { role: ExpiryRole::Replica, ..*self.ks.command_context() });
     }
 
-    /// Stores the reply of another node's write that has changed nothing, so that a retry gets the same reply.
+    /// If a forwarded write has changed nothing, stores its reply, so that a retry gets the same reply.
     #[inline(always)]
     fn store_noop_write_reply(
         &mut self,
@@ -400,8 +402,8 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Discards the partial reply of a command that will run again, and serves the clients that it has unblocked. If
-    /// another node has sent it, later requests for its slot must wait, too.
+    /// Discards the partial reply of a command that will run again, and serves the clients that the command has
+    /// unblocked. If the command came from another node, later requests for its slot must wait, too.
     #[cold]
     fn defer_command(
         &mut self,
@@ -514,7 +516,7 @@ impl<'e, 's> Executor<'e, 's> {
         let result = ctx.run_handler(command.handler, args, |ctx| {
             let counter = table::counter_index_of(command.index, command.spec, args);
             match began {
-                // A blocked command has not been executed yet. It is reported when it is served.
+                // A blocked command has not been executed yet. Its duration is recorded when it is served.
                 _ if ctx.blocked.is_some() => {}
                 Some(began) => {
                     let ns = self.timer.end_timed_command(ctx.stats, counter, began);
@@ -669,8 +671,9 @@ impl<'e, 's> Executor<'e, 's> {
         }
     }
 
-    /// Looks up a retried write among the executed ones, and appends its first reply. Its shard must be locked. Returns
-    /// `None` if the write was never executed, and `Unknown` if its reply was too large or may be forgotten.
+    /// If a retried write was already executed, appends the first attempt's reply. The slot's shard must be locked.
+    /// Returns `None` if the write was never executed. Returns `Unknown` if the reply was too large to be stored, or if
+    /// the record of the write may have been dropped.
     #[cold]
     pub(super) fn deduplicate_retried_write(
         &mut self,
@@ -790,9 +793,9 @@ fn reset_caching_and_deliver_pushes(
     }
 }
 
-/// Writes the push messages that precede a command's reply. A tracking client gets all of them, including those for keys
-/// that were evicted for this command: it takes a reply as proof that no earlier invalidation is missing. Other clients
-/// get a part, because slow subscribers share the memory of their messages only while those stay in the mailboxes.
+/// Writes the push messages that precede a command's reply. A tracking client gets all of them, even those for keys
+/// evicted for this command: it takes a reply as proof that no earlier invalidation is missing. Other clients may get
+/// only some, to save memory: subscribers share one copy of a message only while it stays in their mailboxes.
 #[cold]
 fn write_earlier_messages(session: &Session, out: &mut Vec<u8>) {
     let mailbox = &session.client.mailbox;
@@ -828,7 +831,7 @@ impl ThreadResources {
 /// Requests from another node, while they are executed.
 #[derive(Debug)]
 pub struct ForwardedGroupState {
-    /// The outcome of each request, and the end of its reply.
+    /// The outcome of each request, and the offset at which its reply ends.
     pub ends: Vec<(Status, usize)>,
     /// The id of the first request. The others have consecutive ids, except in a transaction, where all share it.
     pub first: WriteId,

@@ -141,8 +141,8 @@ impl Executor<'_, '_> {
             db = selected_db(command.spec, args).unwrap_or(db);
         }
         if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
-            // Compute WAIT's reply before the transaction locks its shards, because that needs the shards of earlier
-            // writes.
+            // Compute WAIT's reply before the transaction locks its shards: counting the replicas needs the locks of
+            // the shards that the connection has written to earlier.
             self.ks.release();
             session.remote.acknowledged = generic::wait::acknowledged_replica_count(self.node, session, &wait.args);
         }
@@ -219,8 +219,9 @@ impl Executor<'_, '_> {
         self.ks.clear_written_slots();
         self.ks.begin_transaction();
         self.reply_writer(session, out).array(commands.len());
-        // Queued messages must precede a reply that ends their subscription. They are counted before the first other
-        // command, because the messages and invalidations that it causes must follow the reply.
+        // Pub/sub messages in the mailbox must be sent before a reply that ends their subscription. Messages and
+        // invalidations that the transaction itself causes must follow its reply. To separate the two, count the
+        // received messages before the first command that does not unsubscribe.
         let (leading, rest) = commands.split_at(commands.iter().take_while(|queued| queued.unsubscribes()).count());
         for queued in leading {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);
@@ -230,7 +231,7 @@ impl Executor<'_, '_> {
         for queued in rest {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);
         }
-        // A suppressed reply would be discarded together with the messages.
+        // Insert the earlier messages before the reply, unless CLIENT REPLY would discard them along with the reply.
         if let Some(received) = earlier_messages
             && session.modes.reply_mode == ReplyMode::On
             && !session.caller.is_node()

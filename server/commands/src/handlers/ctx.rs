@@ -105,8 +105,8 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// The strings at the keys from argument `from` on, `None` for a missing key. Callers should call `joined` on one
-    /// at a time, because a decompressed copy may be far larger than the stored string.
+    /// The strings at the keys from argument `from` on, `None` for a missing key. Callers should hold only one result
+    /// of `StringRef::joined` at a time, because a decompressed copy may be far larger than the stored string.
     ///
     /// # Errors
     /// A key has another type.
@@ -260,8 +260,8 @@ impl Ctx<'_, '_> {
         }
         let (reply_from, changes_before) = (self.reply.len(), self.ks.change_count());
         let result = handler(self, args);
-        // Only a successful write counts as a change. Expired keys that a read has found are deleted by a separate
-        // effect.
+        // `changed` reports the command as a write to the replicas and to the shield, so it is never set for a read or
+        // a failed command. Expired keys that a read has found are deleted by a separate effect.
         let changed =
             self.spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.change_count() != changes_before;
         has_run(self);

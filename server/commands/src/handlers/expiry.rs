@@ -52,8 +52,8 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
             ctx.delete_as_expired(&key);
         } else if condition.allows_deadline(Some(u64::MAX), 0) {
-            // Add the missing key to the change list: it may exist across a partition, where this could have shortened
-            // its TTL.
+            // Add the missing key to the change list. The key may exist on the other side of a partition, and this
+            // command could have shortened its TTL there.
             ctx.ks.record_write_to_absent(&key);
         }
         ctx.reply.integer(0);

@@ -206,8 +206,8 @@ fn compare_encodings(seed: u64, sparse_bytes_max: usize) -> CommandResult {
     Ok(())
 }
 
-/// The largest accepted error: six standard errors, and at least one for a collision. Chance practically never exceeds
-/// it.
+/// The largest estimation error that PFSELFTEST accepts for `count` elements: six standard errors, which chance
+/// practically never exceeds. At least 1, because two elements may hash to the same register.
 fn estimation_error_max(count: u64) -> u64 {
     let standard_error = 1.04 / (REGISTERS as f64).sqrt();
     (standard_error * 6.0 * count as f64).ceil().max(1.0) as u64

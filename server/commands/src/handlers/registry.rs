@@ -22,8 +22,9 @@ static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Whether a command must not overtake remote requests. A subscriber must be able to read what they have written. And a
-/// request whose slot moves to the entry node runs there with the session's user and watch, so these must not be newer.
+/// Whether a command must wait for the replies to the client's earlier remote requests. PUBLISH waits, so that
+/// subscribers can read the earlier writes. A login, RESET or WATCH waits, because an earlier request runs on this node
+/// if its slot moves here, and must then still see the session's old user and watched keys.
 fn is_barrier(spec: &CommandSpec) -> bool {
     use ConnectionEffect::{LogsIn, Resets, Watches};
     spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE) || matches!(spec.connection, LogsIn | Resets | Watches)

@@ -87,8 +87,8 @@ pub(crate) fn reply_empty_page(reply: &mut ReplyWriter<'_>) {
     reply.array(0);
 }
 
-/// Writes the reply of one call. `visit` writes the elements, and returns the next cursor and the number of replies
-/// that it wrote.
+/// Writes the reply of one scan call: a cursor and an array. `visit` writes the array's elements, and returns the next
+/// cursor and the number of elements that it wrote.
 pub(crate) fn reply_page(reply: &mut ReplyWriter<'_>, visit: impl FnOnce(&mut ReplyWriter<'_>) -> (u64, usize)) {
     let from = reply.len();
     let (next_cursor, count) = visit(reply);

@@ -8,10 +8,11 @@ use rondache_store::{
     types::hashing::KeyedMap,
 };
 
-/// The first collections are not checked for repeated keys, so that a usual command needs no hash table.
+/// This many source keys are read without checking for repeated keys, so that a typical command needs no hash table.
 const UNCHECKED_SOURCES_MAX: usize = 8;
 
-/// The collections at a list of keys. Reading a flat collection copies it, so repetitions of a key share a copy.
+/// The collections at a command's source keys. Reading a small collection that is stored as plain bytes copies it. To
+/// limit these copies, the repetitions of a key in a long list share one.
 pub(super) struct Sources<'k> {
     objects: Vec<Cow<'k, Object>>,
     /// For each key, its position in `objects`. `None` for a missing key.
@@ -19,7 +20,7 @@ pub(super) struct Sources<'k> {
 }
 
 impl<'k> Sources<'k> {
-    /// Reads `keys`, whose types must be among `kinds`. Each repetition counts as an access, as in Redis.
+    /// Reads `keys`, whose types must be among `kinds`. A key that is named twice counts as two accesses, as in Redis.
     pub(super) fn read<'a>(
         ks: &'k Keyspace<'_>,
         keys: impl Iterator<Item = &'a [u8]>,

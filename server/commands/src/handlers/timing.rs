@@ -13,7 +13,8 @@ use rondache_system::clock;
 /// If the slow log's threshold is below this (in µs), every command is measured individually.
 const PRECISE_TIMING_THRESHOLD_US: i64 = 1000;
 
-/// The FAST commands of a batch, run-length encoded as (counter index, number of consecutive commands).
+/// The commands of a batch that are not measured individually. Each pair holds a command's index in the statistics, and
+/// the number of its consecutive calls.
 pub(crate) type FastCommandRuns = Vec<(u16, u32)>;
 
 /// Measures one batch.
@@ -23,7 +24,7 @@ pub(crate) struct BatchTimer<'w> {
     reported_ms: u64,
     is_precise: bool,
     is_tracking: bool,
-    /// The time of individually measured commands in ns.
+    /// The total time of the batch's individually measured commands, in ns.
     single_ns: u64,
     /// The commands that are not timed individually. They split the batch's remaining time evenly. The buffer is
     /// reused.
@@ -43,7 +44,7 @@ impl<'w> BatchTimer<'w> {
         }
     }
 
-    /// The whole ms since the batch started, or since the last call.
+    /// Returns the whole milliseconds that have passed since the last call, or at first since the start of the batch.
     pub(crate) fn lap_ms(&mut self) -> u64 {
         let elapsed_ms = (clock::monotonic_ns() - self.started_ns) / 1_000_000;
         elapsed_ms - std::mem::replace(&mut self.reported_ms, elapsed_ms)
@@ -99,7 +100,8 @@ pub(crate) fn report_if_slow(
     let us = ns / 1000;
     let is_slow = us >= settings.slow_log.effective_threshold();
     let is_late = settings.latency_threshold_ms > 0 && us / 1000 >= settings.latency_threshold_ms;
-    // Always pass administrative commands on: CONFIG SET may have changed the thresholds, which `report_slow` reloads.
+    // Always call `report_slow` for administrative commands. After a CONFIG SET the thresholds in `settings` may be
+    // outdated, and `report_slow` checks the current ones.
     if is_slow || is_late || spec.flags.contains(Flags::AUDITED) {
         report_slow(node, session, spec, args, us);
     }

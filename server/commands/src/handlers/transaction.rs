@@ -49,8 +49,8 @@ fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let key = ctx.ks.key(bytes);
         let was_live = ctx.ks.exists(&key);
         if !was_live {
-            // If the key has already expired, delete it before the watch starts, so that its deletion does not count as
-            // a change.
+            // If the key has already expired, delete it before the watch starts. Deleting it later would change a
+            // watched key, and so abort the transaction.
             ctx.ks.delete_found_expired(&[key]);
         }
         let watchers = ctx.ks.shard_mut(key.shard()).watchers.get_or_insert_default();

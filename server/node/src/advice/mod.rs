@@ -72,7 +72,7 @@ impl ScenarioSize {
         ["quarter", "half", "one_fewer", "now", "one_more", "two_more", "double", "unlimited"][self as usize]
     }
 
-    /// The factor for each node's `maxmemory`.
+    /// The factor by which this scenario multiplies each node's `maxmemory`.
     pub const fn memory_factor(self) -> f64 {
         match self {
             Self::Quarter => 0.25,
@@ -323,7 +323,7 @@ impl Advice {
         let capacity = |size: ScenarioSize| size.memory_factor() * shape.relative_capacity(size);
         let exists = |size: &ScenarioSize| match size {
             ScenarioSize::Now => true,
-            // A full node that cannot evict refuses writes, and the simulation does not model that.
+            // Predict no other sizes if a node cannot evict: when full it refuses writes, which is not simulated.
             _ if !members.iter().all(|member| member.evicts) => false,
             ScenarioSize::Quarter | ScenarioSize::Half => {
                 members.iter().all(|it| it.limit_bytes > 0 || it.used_bytes >= SHRINK_SIMULATION_BYTES_MIN)

@@ -4,7 +4,7 @@ use super::{Advice, KeyFamilyStats, Recommendation, Scenario, ScenarioSize, Seve
 
 /// A change is worth its cost if it raises the hit ratio by at least this much.
 const HIT_RATIO_GAIN_MIN: f64 = 0.01;
-/// This smaller gain is enough if the change also cuts the origin's load by the fraction `ORIGIN_LOAD_CUT_MIN`.
+/// A hit ratio gain this small still justifies a change that cuts the origin's load by `ORIGIN_LOAD_CUT_MIN`.
 const SMALL_HIT_RATIO_GAIN_MIN: f64 = 0.002;
 const ORIGIN_LOAD_CUT_MIN: f64 = 0.2;
 /// The observation time after which a cache counts as warm. Until then it may still be filling, so no advice suggests a
@@ -17,7 +17,7 @@ const FIRST_READS_SHARE_MIN: f64 = 0.3;
 const STAMPEDE_WARNING_THRESHOLD: u64 = 3;
 /// The advice mentions a key family if it accounts for this fraction of the misses or of the memory.
 const NOTABLE_FAMILY_SHARE_MIN: f64 = 0.15;
-/// The largest number of families whose stampedes are named.
+/// The most key families (keys with a common prefix) that get advice about stampedes.
 const STAMPEDE_ADVICE_COUNT_MAX: usize = 3;
 
 /// Formats a number with thousands separators, such as `12,345`.

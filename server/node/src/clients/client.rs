@@ -107,7 +107,7 @@ pub enum ClientClass {
 }
 
 impl ClientClass {
-    /// The class with this name, in any case.
+    /// The class with this name, ignoring case.
     #[must_use]
     pub fn from_name(name: &[u8]) -> Option<Self> {
         const NAMES: [(&[u8], ClientClass); 6] = [
@@ -284,7 +284,8 @@ impl Client {
         }
     }
 
-    /// Keeps `guard` until the client's command is no longer blocked at another node.
+    /// Keeps `guard` until the client's command is no longer blocked at another node. Dropping the guard's last clone
+    /// cancels its token, so another task can wait for the unblocking.
     pub fn hold_during_remote_wait(&self, guard: &Arc<DropGuard>) {
         let mut held = self.wait_guard.lock();
         if self.remote_wait.load(Ordering::Acquire) != RemoteWait::None as u8 {

@@ -30,7 +30,7 @@ pub struct Mailbox {
     armed: AtomicBool,
     /// Bytes in the queue. Written under the lock.
     queued_bytes: AtomicUsize,
-    /// Bytes that the connection has already taken for its socket. Written only by the connection.
+    /// Bytes in the connection's output buffer that the socket has not accepted yet. Written only by the connection.
     unsent_bytes: AtomicUsize,
     /// Guards the queue and the waker. Held only for a push or a swap. No other lock is taken while it is held.
     inner: Mutex<Inner>,
@@ -204,7 +204,7 @@ impl Mailbox {
         self.armed.load(Ordering::Relaxed)
     }
 
-    /// Registers to be woken at the next message or order to close. Returns `true` if there is already one.
+    /// Registers `waker` for the next message or order to close. Returns `true` if either is already pending.
     pub fn register_waker(&self, waker: &Waker) -> bool {
         let mut inner = self.inner.lock();
         match &mut inner.waker {

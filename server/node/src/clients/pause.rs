@@ -71,7 +71,7 @@ impl Pause {
             && (writes || self.delays_all.load(Ordering::Relaxed))
     }
 
-    /// Whether no key may change at present, not even by expiry or eviction.
+    /// Whether a pause forbids all changes to keys, including expiry and eviction.
     #[inline]
     #[must_use]
     pub fn delays_writes(&self, now_ms: u64) -> bool {

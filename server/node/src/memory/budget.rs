@@ -30,17 +30,18 @@ use super::Memory;
 /// A request or reply of up to this many bytes is never delayed or refused by the in-flight memory budget.
 pub const SMALL_BUFFER_BYTES_MAX: usize = 512 * 1024;
 
-/// A request of up to this many bytes is never refused for `maxmemory`, and never waits for a longer one.
+/// A request of up to this many bytes is never refused as too large for `maxmemory`. When the in-flight budget is used
+/// up, it does not queue behind larger requests.
 pub const MEDIUM_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The budget for in-flight memory is `maxmemory` divided by this.
 const MAXMEMORY_TO_BUDGET_RATIO: u64 = 8;
-/// The minimum budget. Writes that wait for replicas may use all of it.
+/// The floor for the in-flight budget derived from `maxmemory`. Writes that wait for replicas may use all of it.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// In a container, the budget is at most the container's limit divided by this. It is small, because the requests of
 /// all entry nodes can arrive at one owner together.
 const CONTAINER_TO_BUDGET_RATIO: u64 = 64;
-/// A single request may always be as long as the container's limit divided by this.
+/// However full the container is, a buffer may be as long as the container's memory limit divided by this.
 const CONTAINER_TO_REQUEST_RATIO: u64 = 32;
 
 /// The memory that the process needs apart from its keys and its in-flight buffers.
@@ -63,7 +64,7 @@ pub(super) struct InFlightBudget {
     overdrafts: [Arc<tokio::sync::Mutex<()>>; 2],
 }
 
-/// The right to read one request beyond the budget.
+/// The right to read one request from a socket although it does not fit into the budget for in-flight memory.
 pub struct OverdraftPermit(tokio::sync::OwnedMutexGuard<()>);
 
 impl OverdraftPermit {
@@ -160,7 +161,7 @@ impl Memory {
         self.value_len_max().min(self.forwarded_len_max())
     }
 
-    /// Checks the length of a value or a transaction, of which `added` bytes are new.
+    /// Checks that a value or transaction of `len` bytes can fit into memory. `added` of these bytes are new.
     ///
     /// # Errors
     /// No eviction could make room for the value, or the container has no room for the new bytes.
@@ -187,13 +188,13 @@ impl Memory {
         (((bytes / 8 * 7).saturating_sub(self.kept_bytes()) / share) as usize).max(MEDIUM_REQUEST_BYTES_MAX)
     }
 
-    /// The length of the longest buffer whose copies fit into the container beside the keys.
+    /// The maximum buffer length for which `BUFFER_COPIES_STANDALONE` copies fit into the container's free memory.
     pub fn buffer_len_max(&self) -> usize {
         self.buffer_len_max_for_copies(BUFFER_COPIES_STANDALONE)
     }
 
-    /// The length of the longest forwarded buffer whose copies fit into the container. A node that holds replicas
-    /// allows for more copies than `buffer_len_max` does.
+    /// As `buffer_len_max`, for a buffer that is forwarded between nodes. On a node that holds replicas the result can
+    /// be lower, because `BUFFER_COPIES_CLUSTERED` copies must fit.
     pub fn forwarded_len_max(&self) -> usize {
         self.buffer_len_max_for_copies(if self.pressure.has_incoming_streams() {
             BUFFER_COPIES_CLUSTERED

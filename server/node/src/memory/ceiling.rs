@@ -25,16 +25,17 @@ use super::Memory;
 /// `RESERVE_BYTES_MIN`. It covers the program's code, sockets, and data that arrives between two measurements.
 const CONTAINER_TO_RESERVE_RATIO: u64 = 16;
 const RESERVE_BYTES_MIN: u64 = 40 * 1024 * 1024;
-/// The bytes that may be written between two measurements.
+/// Resident memory is measured again after this many bytes were written.
 const MEASURE_INTERVAL_BYTES: u64 = 1024 * 1024;
 
 /// The ceiling for resident memory, and the growth since the last measurement.
 #[derive(Debug, Default)]
 pub(super) struct RssCeiling {
-    /// The ceiling, and the reserve above it, in bytes. Not set if the node has no container, or shares its process.
+    /// The ceiling for resident memory, and the reserve between it and the container's limit, in bytes. Not set outside
+    /// a container, or if the node is embedded in another program.
     bytes_and_reserve: OnceLock<(u64, u64)>,
     is_near_oom_kill: AtomicBool,
-    /// The memory of the keys at the last measurement, and the bytes that were written since.
+    /// The keys' memory when resident memory was last measured. `written_bytes` counts the bytes written since.
     measured_at_bytes: AtomicU64,
     written_bytes: AtomicU64,
 }
@@ -82,7 +83,7 @@ impl Memory {
         }
     }
 
-    /// Whether replicas must not grow, because the kernel would soon kill the process.
+    /// Whether the process is so close to its container's memory limit that replicated writes must not add data.
     #[inline]
     pub fn is_near_oom_kill(&self) -> bool {
         self.ceiling.is_near_oom_kill.load(Relaxed) && self.is_limited()

@@ -47,7 +47,7 @@ const THROTTLE_FROM_PERCENT: u64 = 105;
 pub const THROTTLED_READ_BYTES_MIN: u64 = 4096;
 /// The longest pause of a throttled connection.
 const THROTTLE_MS_MAX: usize = 20;
-/// The process may grow by this many bytes between two measurements of fragmentation.
+/// Fragmentation is measured again once resident memory has grown by more than this many bytes.
 const RSS_GROWTH_SLACK_BYTES: u64 = 1024 * 1024;
 /// Huge pages are turned off if resident memory exceeds allocations plus fragmentation by this much plus 1/32 of
 /// `maxmemory`.
@@ -60,12 +60,12 @@ const DEFRAG_SCAN_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const DEFRAG_STEP_BASE_COST_MAX: u64 = 16 * 1024;
 const DEFRAG_RETRY_DELAY_MS: u64 = 10_000;
 
-/// Each byte that compression saves or samples earns credit to scan this many bytes at full speed, up to one pass over
-/// the store.
+/// For each byte that the compactor saves or samples, it may scan this many more bytes before it slows down. This
+/// *credit* is capped at one pass over the store.
 const SCAN_CREDIT_PER_SAVED_BYTE: u64 = 40;
 /// Compression may scan the whole store again when the keys' memory has grown by the memory limit divided by this.
 const RESCAN_GROWTH_DIVISOR: u64 = 64;
-/// A step counts as at least this many visited bytes.
+/// Each step of the compactor uses up at least this much scan credit, even if it visits nothing.
 const STEP_COST_BYTES_MIN: u64 = 64;
 /// When its scans no longer save memory, the compactor sleeps this many times as long as it has worked.
 const NO_GAIN_SLEEP_FACTOR: u32 = 200;
@@ -90,14 +90,14 @@ pub struct CompactionStatus {
     /// How often the compactor has chosen a task and updated these flags. A waiting thread uses it to detect fresh
     /// flags.
     decisions: AtomicU64,
-    /// The blocks that were moved since the start.
+    /// The number of allocations that defragmentation has moved since the start.
     pub moved_blocks: AtomicU64,
     /// The compactor's working time since the start.
     pub busy_us: AtomicU64,
 }
 
 impl Memory {
-    /// The allocator, if the process belongs to this node.
+    /// The process's allocator. `None` if the node is embedded in another program.
     pub fn process_allocator(&self) -> Option<&'static dyn super::Allocator> {
         self.allocator.get().copied()
     }
@@ -165,8 +165,8 @@ impl DefragHints for Memory {
 pub struct CompactionPolicy {
     /// How many more bytes the compactor may scan at full speed without saving any by compression.
     compress_credit: u64,
-    /// The lowest memory use of the keys since `compress_credit` was refilled. `has_saved`: compression has saved memory
-    /// since then.
+    /// The lowest memory use of the keys since `compress_credit` was refilled. Enough growth from here refills it
+    /// again, if compression has saved memory meanwhile (`has_saved`).
     key_bytes_min: u64,
     has_saved: bool,
     /// How many more bytes the compactor may scan without moving a block. `None`: it is not defragmenting.
@@ -235,7 +235,8 @@ impl CompactionPolicy {
         let gaps = || {
             let gap_bytes = super::fragmented_bytes()?;
             if process_bytes > held.dataset_bytes() + gap_bytes + allowed / 32 + UNEXPLAINED_RSS_BYTES_MAX {
-                // The excess comes from the kernel, which makes freed pages resident again to form huge pages.
+                // Keys and fragmentation do not explain the resident memory. The kernel makes freed pages resident
+                // again to form huge pages, so turn those off.
                 os::allow_huge_pages(false);
             }
             Some(gap_bytes)
@@ -283,9 +284,9 @@ impl CompactionPolicy {
             && process_bytes > allowed_bytes / 100 * THROTTLE_FROM_PERCENT
     }
 
-    /// Updates the scan credits after a step of the compactor.
+    /// Updates how many more bytes the compactor may scan: scanning uses credit up, saving or moving bytes earns more.
     pub fn update_scan_credits(&mut self, task: CompactionTask, work: &StepStats) {
-        // An empty table costs time, too.
+        // Charge a minimum, because scanning an empty hash table takes time, too.
         let spent = work.visited_bytes.max(STEP_COST_BYTES_MIN);
         let earned = (work.saved_bytes + work.sampled_bytes) * SCAN_CREDIT_PER_SAVED_BYTE;
         self.compress_credit =
@@ -302,7 +303,7 @@ impl CompactionPolicy {
         }
     }
 
-    /// Drops the remaining compression credit, because the compactor has scanned all strings.
+    /// Ends full-speed scanning for compression. Called when the compactor has scanned all strings.
     pub fn clear_compression_credit(&mut self) {
         self.compress_credit = 0;
     }

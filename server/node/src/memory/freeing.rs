@@ -10,7 +10,7 @@ use rondache_store::databases::Flushed;
 
 use super::Memory;
 
-/// If this many removals wait for the thread, further ones are freed by their callers.
+/// The most batches of removed keys that wait for the `free` thread. Beyond that, callers free the keys themselves.
 const QUEUE_LEN_MAX: usize = 64;
 
 /// The thread ends after this time without work.
@@ -32,7 +32,7 @@ struct FreeQueue {
     /// Removed keys that wait to be freed. Bound: [`QUEUE_LEN_MAX`].
     waiting: VecDeque<Flushed>,
     has_thread: bool,
-    /// The keys that wait, or are being freed.
+    /// The number of removed keys whose memory is not freed yet.
     pending_keys: usize,
     freed_keys: usize,
 }

@@ -17,10 +17,11 @@ use rondache_store::{Store, evict::kept::KeptKeysMeter};
 
 use super::Memory;
 
-/// Writes other than pushes may exceed the limit by `maxmemory` divided by this. A consumer records each job that it
-/// has popped, in a hash or a sorted set. If that failed, the job would be lost, and the queue would never drain.
+/// Commands on types other than lists may exceed the limit of kept keys by `maxmemory` divided by this. A queue
+/// consumer records each popped job in a hash or a sorted set. If that write failed, the job would be lost, and the
+/// queue would never drain.
 const MAXMEMORY_TO_RESERVE_RATIO: u64 = 16;
-/// The scan completes this many passes while `maxmemory` bytes are written to kept keys.
+/// The scan that measures kept keys makes this many full passes for every `maxmemory` bytes written to them.
 const SCANS_PER_MAXMEMORY_WRITTEN: u64 = 32;
 /// The maximum number of scan steps per call. They take a few milliseconds.
 const SCAN_STEPS_PER_CALL_MAX: u64 = 2048;
@@ -31,7 +32,7 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 pub(super) struct KeptKeysUsage {
     tally: Mutex<KeptKeysMeter>,
     bytes: AtomicU64,
-    /// Bytes written to never-evicted keys. The scan that measures those keys has yet to advance in proportion.
+    /// Bytes written to kept keys for which the measuring scan has not run its steps yet.
     unscanned_bytes: AtomicU64,
 }
 
@@ -53,7 +54,7 @@ impl Memory {
     /// Checks a client's write against the memory limit of kept keys, which are never evicted.
     ///
     /// # Errors
-    /// The write adds to kept keys, which are full. A move between kept keys is a pop, and is never refused.
+    /// The write adds to kept keys, which are at their limit. A move out of a kept key, as by LMOVE, is never refused.
     pub fn check_kept_keys_limit(
         &self,
         settings: &Settings,

@@ -19,7 +19,7 @@
 //! blocks. A *bonus* raises the limit for that time. Afterwards the unused part of the bonus is removed at once, and
 //! the rest as writes arrive. So a membership change alone evicts nothing.
 
-/// Resident memory is tolerated up to this percentage of `maxmemory`.
+/// Resident memory up to this percentage of `maxmemory` is *tolerated*: it does not lower the effective limit.
 const TOLERATED_RSS_PERCENT: u64 = 103;
 
 /// This many resident bytes are tolerated in addition, because each size class of the allocator has one or two partly
@@ -29,7 +29,7 @@ const TOLERATED_EXTRA_RSS_BYTES: u64 = 2 * 1024 * 1024;
 /// Up to this many bytes of an empty node's memory do not count against a small `maxmemory`.
 const EXEMPT_BASELINE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// The empty node's memory is exempt only if `maxmemory` is below this, where it would be a large share.
+/// Below this `maxmemory`, an empty node's own memory would take a large share, so it is not counted in full.
 const SMALL_MAXMEMORY_BYTES: u64 = 24 * 1024 * 1024;
 
 /// The limit never falls below this percentage of `maxmemory`.
@@ -90,14 +90,15 @@ impl Limit {
     pub(super) fn record_resident(&mut self, resident_bytes: u64) {
         self.resident_bytes = resident_bytes;
         self.reserve_ticks = self.reserve_ticks.saturating_sub(1);
-        // Tolerate less as soon as pages were returned to the system, but leave room for small fluctuations.
+        // When resident memory falls, lower the tolerated size with it. Leave 1/32 for small fluctuations.
         let lowered = self.tolerated_bytes.min(resident_bytes + resident_bytes / 32);
         self.tolerated_bytes = lowered.max(self.tolerated_bytes_min());
         let excess = resident_bytes.saturating_sub(self.tolerated_bytes);
         self.excess_bytes = (self.excess_bytes * (SMOOTHING_TICKS - 1) + excess) / SMOOTHING_TICKS;
     }
 
-    /// Lowers the limit by the reserve for a while. Called while the process grows faster than it is defragmented.
+    /// Lowers the limit for `DEFRAG_RESERVE_TICKS` ticks to give defragmentation room. Called while the process grows
+    /// faster than it is defragmented.
     pub(super) fn hold_defrag_reserve(&mut self) {
         self.reserve_ticks = DEFRAG_RESERVE_TICKS;
     }
@@ -181,7 +182,7 @@ impl Limit {
         self.empty_bytes.min(SMALL_MAXMEMORY_BYTES.saturating_sub(maxmemory_bytes))
     }
 
-    /// The resident memory that is always tolerated.
+    /// The amount of resident memory up to which the limit is never lowered for fragmentation.
     fn tolerated_bytes_min(&self) -> u64 {
         self.maxmemory_bytes / 100 * TOLERATED_RSS_PERCENT
             + self.empty_bytes

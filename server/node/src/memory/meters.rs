@@ -307,7 +307,8 @@ impl Memory {
     /// Records that the size of a client's buffers has changed.
     pub fn count_client_buffers(&self, before: usize, now: usize) {
         if now < before {
-            // Publish first. Otherwise another thread would count the freed buffer as memory of keys.
+            // Publish this thread's lower total first. The keys' memory is computed as the total minus the buffers, so
+            // other threads would otherwise count the freed buffer as keys.
             self.publish_thread_usage();
         }
         let place = self.meters.this_thread_cell().unwrap_or(&self.meters.shared);

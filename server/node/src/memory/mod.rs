@@ -205,8 +205,9 @@ impl Memory {
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
 
-    /// Returns a size-limited writer for a command's reply. The container's limit applies only if the command
-    /// `is_repeatable`: any other reply may hold the last copy of data that the command has removed.
+    /// Returns a size-limited writer for a command's reply. Unless the command `is_repeatable`, up to
+    /// `REPLY_SURPLUS_BYTES` are allowed even in a nearly full container: the reply may hold the last copy of data that
+    /// the command has removed.
     #[inline]
     pub fn reply_writer<'a>(
         &'a self,
@@ -218,8 +219,8 @@ impl Memory {
         ReplyWriter::new(out, version).with_len_limit(allowed, Some(self))
     }
 
-    /// Whether the running batch has taken the node beyond its limit, and has allocated more than `bytes` or more than
-    /// twice `buffer_len_max`. Batches of up to `MEDIUM_REQUEST_BYTES_MAX` never count.
+    /// Whether the running batch has taken the node beyond its memory limit, and is large. Large means that it has
+    /// allocated more than `MEDIUM_REQUEST_BYTES_MAX`, and more than the smaller of `bytes` and twice `buffer_len_max`.
     pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
         let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished_growth_bytes());
         limit_bytes != 0
@@ -274,8 +275,8 @@ impl Memory {
     }
 
     /// Raises the effective limit after a large allocation, so that a single write does not have to evict for all of
-    /// it. The limit then falls in steps. For example, the first eviction allocates S3-FIFO's ghost, about 1 % of the
-    /// memory.
+    /// it. The limit then falls in steps. One such allocation is S3-FIFO's record of evicted keys (the ghost), which
+    /// takes about 1 % of the memory at the first eviction.
     fn raise_limit_to_defer_eviction(&self) {
         let (limit, used) = (self.limit.lock(), self.current_usage().dataset_bytes());
         if used > self.limit_bytes.load(Relaxed) + 4 * LIMIT_STEP_BYTES && !limit.is_capped_by_container() {
@@ -345,8 +346,8 @@ impl Memory {
         self.limit.lock().prolong_rebalance_bonus();
     }
 
-    /// Raises the limit temporarily, so that the working memory of cluster changes evicts no keys. Called when members
-    /// join or leave, after a freeze, and when slot copies arrive.
+    /// Raises the limit temporarily, so that no keys are evicted for the memory needed to compare and copy slots.
+    /// Called when members join or leave, after this process was frozen, and when slot copies arrive.
     pub fn grant_rebalance_bonus(&self) {
         if self.evicts() {
             let mut limit = self.limit.lock();
@@ -380,9 +381,9 @@ impl Memory {
         }
     }
 
-    /// Lowers the effective limit by one step towards its target, unless compression may still make room. Returns
-    /// whether the caller has to evict, and then to call this again. A node with replicas always gets `false`, because
-    /// `pressure` evicts there.
+    /// Lowers the effective limit by one step towards its target, unless compression may still make room. If it returns
+    /// `true`, the caller must evict down to the new limit and call again. Always returns `false` on a node that holds
+    /// replicas, where `relieve_pressure` does the evicting.
     pub fn lower_limit(&self) -> bool {
         let mut limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
@@ -400,8 +401,8 @@ impl Memory {
             // owners of this node's replicas time to evict their shares, too.
             let (margin, used) = (pressure::margin_bytes(now), self.current_usage().dataset_bytes());
             let next = now.min(used + margin).saturating_sub(margin / 2);
-            // Cap the step. On a large node the other owners need many ticks to free `margin / 2` bytes here, and the
-            // next local write would have to evict in their place.
+            // Go no further than two steps below the current memory use. On a large node, the owners need many ticks
+            // to free `margin / 2` bytes here, and the next local write would have to evict all of that itself.
             let next = next.max(now.min(used).saturating_sub(2 * LIMIT_STEP_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;

@@ -37,13 +37,14 @@ const EVICTIONS_PER_ROUND_MAX: f64 = 4096.0;
 /// Each tick multiplies the number of evictions expected from owners by this. Some never arrive: an owner may have
 /// died, or have no key to evict.
 const EXPECTED_EVICTIONS_DECAY_PER_TICK: f64 = 0.95;
-/// From this percentage of its own limit on, an owner would soon have to evict anyway.
+/// From this percentage of its limit on, an owner that evicts for a full replica chooses among all its keys, because it
+/// would soon have to evict anyway.
 const NEARLY_FULL_PERCENT: u64 = 90;
 
-/// A node's request to the owners of its replicas to evict keys.
+/// A request to evict keys, which a node that is short of memory sends to the owners of the slots that it replicates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EvictionDemand {
-    /// The running total of the requested fractions of keys. [`EVICTION_SHARE_ALL`] means 100 %.
+    /// The sum of all fractions of keys that this node has asked owners to evict. [`EVICTION_SHARE_ALL`] means 100 %.
     pub shares: u64,
     /// Whether the node has no room for further writes.
     pub is_full: bool,
@@ -112,8 +113,8 @@ pub(super) fn margin_bytes(limit_bytes: u64) -> u64 {
 }
 
 impl Memory {
-    /// Registers an incoming stream. It must call [`Memory::relieve_pressure`] after it has applied records, and after every
-    /// change of the demand.
+    /// Registers an incoming replication stream. The stream must call [`Memory::relieve_pressure`] after it has applied
+    /// records, and whenever the returned receiver reports a change.
     pub fn subscribe_to_eviction_demand(&self) -> watch::Receiver<EvictionDemand> {
         self.pressure.demand.subscribe()
     }
@@ -135,8 +136,8 @@ impl Memory {
         (!self.freeing.has_pending_keys()).then(|| excess_bytes as f64 / used_bytes as f64)
     }
 
-    /// Lets the expected evictions decay. Wakes the incoming streams while memory is short, because they may all be
-    /// idle.
+    /// Reduces the number of evictions still expected from owners. While memory is short, also wakes the incoming
+    /// replication streams, so that even idle ones call `relieve_pressure`.
     pub(super) fn tick_pressure(&self) {
         self.pressure.balance.lock().awaited *= EXPECTED_EVICTIONS_DECAY_PER_TICK;
         let is_short = self.excess_fraction().is_some();
@@ -181,7 +182,8 @@ impl Memory {
     }
 
     /// Evicts the fraction `share` of the keys that `replica` holds for this node, or of all own keys if this node is
-    /// nearly full too. Returns `true` if the policy evicts, and this node is less than half full or has no limit.
+    /// nearly full too. Returns whether to warn the operator that this node evicts despite ample room: it is less than
+    /// half full, or has no limit.
     pub fn evict_for_replica(
         &self,
         ks: &mut Keyspace<'_>,
@@ -198,19 +200,19 @@ impl Memory {
             limit_bytes == 0 || self.current_usage().dataset_bytes() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
         let replica = has_room.then_some(replica);
         let keys = ks.eviction_census(Candidates { scope, replica, keep: &settings.keep }).keys;
-        // Rounded at random, so that a small share of a few large keys is right on average.
+        // Round up or down at random, so that the count is right on average even if the share is less than one key.
         let count = (share * keys as f64 + rng.f64()) as usize;
         (0..count).all(|_| evict_one(ks, settings, replica, rng));
         limit_bytes == 0 || self.current_usage().dataset_bytes() < limit_bytes / 2
     }
 
-    /// Whether a replica of one of this node's slots is full, and eviction cannot help it.
+    /// Whether a replica of this node's slots is out of memory, and this node can evict none of that replica's keys.
     #[inline]
     pub fn has_full_replica(&self) -> bool {
         self.pressure.has_full_replica.load(Relaxed)
     }
 
-    /// Records whether a replica of this node's slots is full, and eviction cannot help it.
+    /// Records whether a replica is out of memory, and this node can evict none of that replica's keys.
     pub fn set_has_full_replica(&self, has_one: bool) {
         self.pressure.has_full_replica.store(has_one, Relaxed);
     }

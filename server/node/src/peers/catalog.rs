@@ -50,7 +50,7 @@ pub enum Kind {
     User,
     /// The options of the shield's rule for a prefix.
     Rule,
-    /// A hash of the value that all members last had in their configuration for an item.
+    /// Bookkeeping for another item: the hash of the configured value on which all members last agreed.
     Configured,
     /// The cluster version: see [`super::version`].
     Version,
@@ -136,7 +136,7 @@ impl fmt::Debug for Catalog {
     }
 }
 
-/// The items that are part of the settings, with their values.
+/// Returns the catalog items that `settings` holds (parameters, users and shield rules), with their values.
 fn items_of(settings: &Settings) -> BTreeMap<ItemKey, String> {
     let shared = parameters::all().filter(|parameter| parameter.is_cluster_wide && parameter.name != SHIELD_RULES);
     let shared =
@@ -194,8 +194,8 @@ pub fn cluster_version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> 
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
-/// The key of the entry that keeps a hash of the default user's settings after they were removed from the
-/// configuration. A single node that configures the same again thereby restores the password.
+/// The key of the entry that keeps the hash of the default user's last configured value, after that value was removed
+/// from the configuration. If even one node configures the same value again, the password is restored.
 fn removed_password_key() -> ItemKey {
     (Kind::Configured, "removed password".to_owned())
 }
@@ -254,7 +254,7 @@ impl Catalog {
             .map(|change| &change.item)
     }
 
-    /// The items that this node's configuration names.
+    /// The items that this node's configuration sets explicitly, each with a hash of its value.
     #[must_use]
     pub fn configured_hashes(&self) -> &ConfiguredHashes {
         &self.configured
@@ -382,7 +382,8 @@ impl Catalog {
             .is_some_and(|hash| self.get(item).is_none_or(|value| xxh3_64(value.as_bytes()).to_string() == hash))
     }
 
-    /// The items that were removed from this node's configuration, and still have their configured value.
+    /// The items that were removed from this node's configuration, but still have the formerly configured value in the
+    /// catalog.
     pub fn items_removed_from_config(&self) -> impl Iterator<Item = &ItemKey> {
         self.formerly_configured
             .iter()
@@ -410,7 +411,8 @@ impl Catalog {
     }
 
     /// Applies each newly configured value that all other members (`others`) have configured too, and returns the
-    /// changes. Exception: one node alone can restore the default user's removed password, as one node can remove it.
+    /// changes. Exception: if the default user's password was removed from the configuration, one node can restore that
+    /// same password without the others.
     pub(crate) fn apply_agreed_config(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
         let is_undo = |(item, hash): &(ItemKey, u64)| {
             let is_open = *item == default_user_key()
@@ -462,8 +464,9 @@ impl Catalog {
         items
     }
 
-    /// Removes items whose deletion one side has missed, from this catalog and from the peer's (`theirs`), and returns
-    /// them. An item counts as deleted if the other side lacks it, and has discarded a tombstone newer than the item.
+    /// Removes the items whose deletion this node or a peer has missed, from this catalog and from the peer's
+    /// (`theirs`). Returns their keys. The tombstone may be gone, so an item counts as deleted if the other catalog
+    /// lacks it and has discarded a tombstone newer than the item.
     fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
         let (mark, mut dropped) = (tombstone_mark_key(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {

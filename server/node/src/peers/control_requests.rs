@@ -32,7 +32,7 @@ pub struct ControlRequests {
     changed: Notify,
 }
 
-/// The cluster's id, this node's `NodeRun`, and the `NodeRun` of each live member.
+/// The cluster's id, this node's run (its directory id and generation), and the run of each live member.
 pub(crate) type Membership = (ClusterId, Option<NodeRun>, Vec<NodeRun>);
 
 impl ControlRequests {
@@ -63,7 +63,7 @@ impl ControlRequests {
         self.has_kills.notify_one();
     }
 
-    /// Waits for requests to kill, and takes them. Only one task may wait.
+    /// Waits for SCRIPT KILL or FUNCTION KILL requests, and takes them. Only one task may wait.
     pub async fn wait_for_kill_requests(&self) -> Vec<Kind> {
         self.has_kills.notified().await;
         std::mem::take(&mut self.kills.lock())

@@ -14,7 +14,7 @@ use super::problems::{ONE_TIME_PROBLEM_TTL, Problem};
 
 /// The maximum number of commands listed per database and remedy, and of clients listed per command.
 const LISTED_NAMES_MAX: usize = 8;
-/// Names are cut to this many characters.
+/// Recorded names are truncated to this many characters.
 const NAME_LEN_MAX: usize = 80;
 
 /// Why a cluster refuses a command.
@@ -28,7 +28,7 @@ pub enum ObstacleCause {
     AllKeys,
     /// A transaction watches keys of several slots.
     Watch,
-    /// The command works only on a single node. A whole database would not help.
+    /// The command works only on a single node, even if its database keeps all keys in one slot.
     NeedsOneNode,
 }
 
@@ -93,7 +93,8 @@ impl Obstacles {
         groups.iter().filter(|(_, group)| now_ms < group.until_ms).map(|((db, _), group)| group.problem(*db)).collect()
     }
 
-    /// Returns the problems that a second node would cause, given the whole databases of this single node.
+    /// Returns the problems that adding a second node would cause. `whole` is the present value of `whole-databases`,
+    /// which the suggested remedy extends.
     pub(super) fn problems_if_clustered(&self, whole: WholeDatabases) -> Vec<Problem> {
         let groups = self.0.lock();
         let helped = groups.keys().filter(|(_, needs_one_node)| !needs_one_node);

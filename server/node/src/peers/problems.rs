@@ -17,7 +17,7 @@ use super::{
     status::{ClusterStatus, MemberState, MemberStatus},
 };
 
-/// How long a problem is shown if its condition is checked at least once a second.
+/// How long an ongoing problem stays listed after it was last raised. It must be raised at least once a second.
 pub const ONGOING_PROBLEM_TTL: Duration = Duration::from_secs(3);
 /// How long a problem is shown if it is a one-time event.
 pub const ONE_TIME_PROBLEM_TTL: Duration = Duration::from_mins(5);
@@ -57,11 +57,11 @@ pub enum DataLossKind {
     RefusedSnapshots,
     /// Keys that were deleted as a precaution, because it is unknown which keys another node has changed.
     DoubtfulKeys,
-    /// Whole databases that continued to serve possibly outdated data.
+    /// Single-slot databases (`whole-databases`) that continued to serve possibly outdated data.
     OldDatabases,
 }
 
-/// The losses since the node's start.
+/// The data losses since the node's start, by kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DataLossCounts {
     counts: [u64; 4],
@@ -108,7 +108,7 @@ impl Problems {
         );
     }
 
-    /// The losses since the node's start.
+    /// Returns the counts of data losses since the node's start.
     #[must_use]
     pub fn losses(&self) -> DataLossCounts {
         *self.losses.lock()

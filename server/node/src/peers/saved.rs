@@ -142,7 +142,7 @@ pub async fn keep_file_updated(
     before: Option<SavedCluster>,
 ) {
     let Ok(Some(joined)) = net.joined.wait_for(Option::is_some).await.map(|joined| *joined) else { return };
-    // Members of another cluster are of no use.
+    // Keep the saved members only if the node has joined the same cluster as before.
     let members = before.filter(|before| before.facts == joined.facts).map(|before| before.members).unwrap_or_default();
     let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members };
     let path: Arc<Path> = path.into();

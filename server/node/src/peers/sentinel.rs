@@ -7,7 +7,7 @@ use rondache_store::DATABASES;
 
 use super::status::{ClusterStatus, MemberState, MemberStatus};
 
-/// A member, with its main port for the clients of the sentinel port.
+/// A member, and the address of its main port, which is given to Sentinel clients.
 pub type MemberWithAddr<'s> = (&'s MemberStatus, SocketAddr);
 
 /// The members that clients may use, with the master first. Empty while the node looks for its cluster.

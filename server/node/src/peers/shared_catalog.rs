@@ -68,7 +68,8 @@ struct State {
     unsent: BTreeMap<ItemKey, Change>,
     /// Libraries and scripts that have not been applied yet. Bound: one entry per item.
     code: BTreeSet<ItemKey>,
-    /// When each live member was first seen, by the boot clock. `library_changed_ms` has the times of recent library changes.
+    /// When each live member was first seen, by the boot clock. `library_changed_ms` has the times of recent library
+    /// changes.
     first_seen_ms: BTreeMap<Identity, u64>,
     library_changed_ms: BTreeMap<ItemKey, u64>,
     /// Incremented each time a command needs the catalog synced with a quorum. `sent_round` is the latest number for
@@ -223,7 +224,7 @@ impl SharedCatalog {
         news
     }
 
-    /// The message by which this node asks another for what it has missed.
+    /// Builds the message that asks another member for the catalog changes which this node has missed.
     pub fn sync_request(&self) -> CatalogMessage {
         self.state.lock().sync_request()
     }
@@ -288,8 +289,8 @@ impl SharedCatalog {
     }
 
     /// Applies the configured values on which all members agree, and resets items that no member configures any more.
-    /// Changes nothing while a member is dead, or has not sent its configuration. Returns the names of the disputed
-    /// items, separated by commas, or an empty string until all live members have replied.
+    /// Changes nothing while a member is dead, or has not sent its configuration. Returns the comma-separated names of
+    /// this node's configured items that are not agreed yet. That list is empty until all live members have replied.
     pub fn apply_agreed_config(&self, view: &View, cell: &SettingsCell) -> String {
         let state = &mut *self.state.lock();
         let others: Vec<&ConfiguredHashes> = state.answers.values().map(|(_, configured)| configured).collect();

@@ -47,7 +47,8 @@ pub struct ClusterStatus {
     pub upgrade_delay_ms: Option<u64>,
     /// The index in `members` of the node that made this snapshot.
     pub myself: u16,
-    /// Whether the node has ever known another member. From then on the rules of a cluster apply.
+    /// Whether the node has ever known another member. From then on, commands with keys in several slots are
+    /// restricted.
     pub is_clustered: bool,
     /// Whether more than half of the known members are alive.
     pub has_majority: bool,
@@ -61,7 +62,7 @@ pub struct ClusterStatus {
     pub live_members: u32,
     /// The highest epoch of any slot.
     pub epoch: u64,
-    /// Counts the changes of the node's view.
+    /// Counts the changes of the node's member list (its view).
     pub view_version: u64,
     /// The number of the placement that the node knows. 0: none.
     pub plan_version: u64,
@@ -153,15 +154,15 @@ pub struct MemberStatus {
     pub zone: String,
     /// Slots that it owns.
     pub slots_owned: u32,
-    /// Slots that the placement gives it.
+    /// The number of slots that the member should own according to the placement.
     pub slots_planned: u32,
     /// The number of slots for which the member is an in-sync replica.
     pub slots_copied: u32,
-    /// Keys that it owns, if known.
+    /// The number of keys in the member's own slots, if known.
     pub keys: Option<u64>,
     /// The member's hits and misses, if known.
     pub reads: Option<HitsAndMisses>,
-    /// Memory that it uses, if known.
+    /// The memory that the member uses, if known.
     pub memory_bytes: Option<u64>,
     /// The member's `maxmemory`, if known. 0: no limit.
     pub memory_bytes_max: Option<u64>,
@@ -410,7 +411,7 @@ impl ClusterStatus {
     }
 }
 
-/// The latest snapshot, if the cluster layer has published one.
+/// Holds the latest `ClusterStatus`, once the cluster layer has published one.
 #[derive(Debug, Default)]
 pub struct StatusCell {
     latest: RwLock<Option<Arc<ClusterStatus>>>,
@@ -592,7 +593,7 @@ pub struct MemberReport {
     pub saved_bytes: u64,
     /// The largest lag of the replicas of the member's slots, in ms.
     pub lag_ms: u64,
-    /// The bytes that it has sent to fill replicas, since its start.
+    /// The bytes that the member has sent to fill replicas, since its start.
     pub copied_bytes: u64,
     /// Whether the member's change lists are incomplete. A merge of two clusters needs them to find outdated keys.
     pub has_dropped_changes: bool,

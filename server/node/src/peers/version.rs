@@ -13,7 +13,7 @@ use rondache_protocol::bus::identity::Identity;
 /// The version of a cluster whose catalog names none.
 pub const FIRST_VERSION: u16 = 1;
 
-/// Checks that a program with this range of versions can be a member.
+/// Checks that a program which supports the cluster versions `min` to `max` can be a member of a cluster at `version`.
 ///
 /// # Errors
 /// `version` is outside the range. The text includes the remedy.
@@ -54,7 +54,8 @@ pub(super) struct UpgradeTimer {
 }
 
 impl UpgradeTimer {
-    /// The version to which the cluster has to rise now, if any. `delay_ms`: `upgrade-delay`. `now_ms` is monotonic.
+    /// Returns the version to which the cluster must rise now, if any: one that all members have supported for
+    /// `delay_ms` (the setting `upgrade-delay`). `now_ms` is a monotonic time.
     ///
     /// The delay restarts whenever a member is down, because that member may be rolling back to the previous release.
     pub(super) fn due_version(&mut self, version: u16, view: &View, delay_ms: Option<u64>, now_ms: u64) -> Option<u16> {
@@ -100,7 +101,8 @@ mod tests {
         assert_eq!([2, 3].map(|len| supported_by_half(&view(&members[..len]))), [2, 1]);
     }
 
-    /// The first of these seconds in which version 1 rises to 2, with a delay of 10 s.
+    /// Returns the first of the given seconds at which the cluster version rises from 1 to 2, with an `upgrade-delay`
+    /// of 10 s.
     fn second_of_version_upgrade(
         seconds: impl Iterator<Item = u64>,
         members_at: impl Fn(u64) -> Members<'static>,

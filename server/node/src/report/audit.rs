@@ -34,7 +34,8 @@ const QUEUED_LINES_MAX: usize = 4096;
 /// Lines that are written at once.
 const LINES_PER_WRITE_MAX: usize = 256;
 
-/// Longer texts are cut, in bytes. Together with the length of the queue this limits its memory.
+/// Texts in audit events are truncated to this many bytes. Together with `QUEUED_LINES_MAX` this bounds the queue's
+/// memory.
 const TEXT_LEN_MAX: usize = 1024;
 
 /// Only the node's own user may read the file.
@@ -219,7 +220,7 @@ impl Audit {
                 biased;
                 count = queue.recv_many(&mut lines, LINES_PER_WRITE_MAX) => count,
                 () = shutdown.cancelled(), if !queue.is_closed() => {
-                    // The remaining lines are still written.
+                    // Accept no new lines. Those already queued are still written.
                     queue.close();
                     continue;
                 }

@@ -2,7 +2,7 @@
 
 use super::stats::Counter;
 
-/// The number of buckets per doubling, as a power of two.
+/// Each doubling of the time is split into 2^3 buckets.
 const SUB_BUCKET_BITS: u32 = 3;
 const SUB_BUCKETS: u64 = 1 << SUB_BUCKET_BITS;
 /// Values from 2³⁸ ns (4.6 minutes) on share the last bucket.
@@ -60,7 +60,7 @@ impl Distribution {
         self.counts.iter().sum()
     }
 
-    /// The values that were added after an earlier state.
+    /// Returns the distribution of the values that were recorded after the snapshot `before`.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         Self {

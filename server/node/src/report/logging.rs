@@ -156,10 +156,10 @@ impl IncidentLogger {
 // Limits log lines about misbehaving peers: one a minute for each source and kind of problem. So a peer cannot fill
 // the disk with log lines.
 
-/// The time during which a source is not logged again.
+/// The shortest time between two log lines about the same kind of problem from the same address.
 pub const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The number of sources and kinds that are remembered. Further ones are not logged.
+/// The most pairs of address and kind of problem that the rate limiter tracks. Further pairs are not logged.
 pub const RATE_LIMITED_SOURCES_MAX: usize = 1024;
 
 /// Rate-limits log lines by source address and kind of problem. `K` is the kind of problem. There must be few kinds.
@@ -175,8 +175,8 @@ impl<K> Default for LogRateLimiter<K> {
 }
 
 impl<K: Copy + Eq + Hash> LogRateLimiter<K> {
-    /// Returns whether to log a problem of `source` now. If so, suppresses that kind from that source for `LOG_REPEAT_INTERVAL`.
-    /// `now_ms` may come from any monotonic clock.
+    /// Returns whether to log a problem of `source` now. If so, suppresses that kind of problem from that source for
+    /// `LOG_REPEAT_INTERVAL`. `now_ms` may come from any monotonic clock.
     pub(crate) fn may_log(&mut self, source: IpAddr, kind: K, now_ms: u64) -> bool {
         let source = (source, kind);
         let silence_ms = LOG_REPEAT_INTERVAL.as_millis() as u64;

@@ -165,8 +165,7 @@ impl WorkerStats {
     }
 
     fn count_error(&self, error: &CommandError) {
-        /// The number of distinct error codes, as in Redis. It is limited, because clients could cause any number of
-        /// them.
+        /// The most distinct error codes that are counted, as in Redis. Clients could otherwise create any number.
         const ERROR_CODES_MAX: usize = 128;
         let mut errors = self.errors.lock();
         let code = error.code();
@@ -175,7 +174,7 @@ impl WorkerStats {
         }
     }
 
-    /// Adds the counts of a keyspace.
+    /// Adds the hits, misses, changes and other events that a `Keyspace` has counted.
     #[inline]
     pub fn add_keyspace(&self, counts: &KeyspaceCounts) {
         self.hits.add(counts.hits);
@@ -239,14 +238,14 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Creates the counters of another worker.
+    /// Creates and registers the counters of a new worker.
     pub fn register_worker(&self) -> Arc<CachePadded<WorkerStats>> {
         let stats = Arc::new(CachePadded::new(WorkerStats::default()));
         self.workers.lock().push(stats.clone());
         stats
     }
 
-    /// Counts an event outside of a batch. Any thread may call it.
+    /// Counts an event outside a worker's batch of commands, in counters that any thread may update.
     pub fn count_outside_batch(&self, count: impl FnOnce(&WorkerStats)) {
         count(self.background.lock().get_or_insert_with(|| self.register_worker()));
     }
@@ -274,8 +273,8 @@ impl Stats {
         sum
     }
 
-    /// Resets the counters (`CONFIG RESETSTAT`), except those of changes and of liveness. Events at the same moment may
-    /// be lost.
+    /// Resets the counters (`CONFIG RESETSTAT`), except those that trigger snapshots or detect stalled workers. Events
+    /// that are counted during the reset may be lost.
     pub fn reset(&self) {
         for worker in self.workers() {
             worker.reset();

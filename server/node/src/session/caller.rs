@@ -20,7 +20,7 @@ pub enum Caller {
 pub enum PortKind {
     /// Serves every key.
     Main,
-    /// Has the rules of Redis Cluster.
+    /// Behaves like Redis Cluster: a request for another node's slot gets `MOVED`.
     Redirect,
     /// Like `Redirect`, but for reads from replicas. Accepts no writes.
     Replica,
@@ -43,14 +43,14 @@ impl Caller {
         matches!(self, Self::Client(PortKind::Redirect | PortKind::Replica) | Self::Embedding)
     }
 
-    /// Whether this node appears as a Sentinel.
+    /// Whether the client is connected to the sentinel port, where this node appears as a Sentinel.
     #[inline]
     #[must_use]
     pub const fn is_on_sentinel_port(self) -> bool {
         matches!(self, Self::Client(PortKind::Sentinel))
     }
 
-    /// Whether this node appears as a replica.
+    /// Whether the client is connected to the replica port, where this node appears as a replica.
     #[must_use]
     pub const fn is_on_replica_port(self) -> bool {
         matches!(self, Self::Client(PortKind::Replica))

@@ -22,7 +22,7 @@ impl Session {
         session
     }
 
-    /// The state of a client at the main port that may do everything.
+    /// For tests: a session at the main port that is logged in and has all permissions.
     #[cfg(any(test, feature = "testing"))]
     pub fn logged_in(client: Arc<Client>) -> Self {
         Self {

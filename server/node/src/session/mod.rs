@@ -41,7 +41,7 @@ use crate::clients::{
 /// A connection's state. Only its own task accesses it.
 #[derive(Debug)]
 pub struct Session {
-    /// The part that other threads can access.
+    /// The part of the connection's state that other threads can access.
     pub client: Arc<Client>,
     /// Where the requests come from.
     pub caller: Caller,
@@ -80,7 +80,7 @@ pub struct Login {
     pub user: Option<Arc<User>>,
     /// Whether the user has ACL restrictions, so that each call must be checked.
     pub is_restricted: bool,
-    /// The version of the users that `user` was looked up in.
+    /// The version of the ACL user list in which `user` was looked up.
     pub users_version: u64,
     /// Whether the last allowed call still has to be written to the audit log.
     pub needs_audit_line: bool,
@@ -95,7 +95,8 @@ pub struct ConnectionModes {
     pub no_touch: bool,
     /// READONLY: reads may run on this node's replicas, at the redirect port and the replica port.
     pub reads_replicas: bool,
-    /// CLIENT CAPA shared: many callers share the connection, so that its reads must not wait.
+    /// CLIENT CAPA shared: many callers share the connection, so a read must not block it while another client loads
+    /// the key from the origin.
     pub is_shared: bool,
     /// Whether the connection closes after the current reply (QUIT, protocol errors).
     pub closes: bool,
@@ -184,7 +185,7 @@ impl Session {
         self.on_subscriptions_changed();
     }
 
-    /// The channels to which the client can subscribe.
+    /// Returns the Pub/Sub channels to which this client can subscribe. The sentinel port has a separate set.
     pub fn channels<'h>(&self, hub: &'h PushHub) -> &'h Channels {
         if self.caller.is_on_sentinel_port() { &hub.sentinel_channels } else { &hub.channels }
     }
@@ -241,8 +242,8 @@ impl Session {
         slots
     }
 
-    /// Whether the rules of Redis Cluster apply. A whole database is served through every port, because cluster clients
-    /// would compute the wrong slots for its keys.
+    /// Whether the rules of Redis Cluster, such as `MOVED`, apply. They never do in a database that keeps all its keys
+    /// in one slot, because cluster clients would compute the wrong slots for those keys.
     #[inline]
     pub fn is_redirected(&self, store: &Store) -> bool {
         self.caller.is_redirected() && store.database(self.db).whole_slot().is_none()
@@ -262,8 +263,8 @@ impl Session {
             && self.pushes.tracking.is_none()
             && self.pushes.tracked_by.is_none();
         self.is_plain = is_plain && self.transaction.is_none();
-        // Only the client's own session publishes the flag. A node's session for that client may share the same
-        // `Client`.
+        // Only the client's own session updates `Client::is_plain`. A session that runs the client's remote requests
+        // may share the same `Client`, and must not overwrite the flag.
         if !self.caller.is_node() {
             self.client.is_plain.store(is_plain, Ordering::Relaxed);
         }
@@ -290,7 +291,8 @@ impl Session {
         RequestLimits { bulk_len_max: settings.bulk_len_max, ..RequestLimits::default() }
     }
 
-    /// The client as the shield sees it. `patience` says how its next request may wait for a load.
+    /// Describes the client to the shield. `patience` says how its next read may wait while another client loads the
+    /// key from the origin.
     pub fn shield_reader(&self, patience: LoadWaitMode, now_ms: u64) -> ReadingClient {
         let wait = self.read_wait;
         ReadingClient {

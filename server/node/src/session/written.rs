@@ -13,7 +13,7 @@ const POSITIONS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct WrittenSlots {
     positions: HashMap<u16, SlotPosition>,
-    /// All slots, if there are too many for positions.
+    /// The set of written slots. Used once there are too many to store a position for each.
     slots: Option<Box<SlotBitmap>>,
 }
 
@@ -70,7 +70,7 @@ impl WrittenSlots {
         self.slots.get_or_insert_default().0.fill(u64::MAX);
     }
 
-    /// All slots, each with its position if it is known.
+    /// Returns the written slots, each with the replication position of its last write, if that is known.
     pub fn iter(&self) -> impl Iterator<Item = (u16, Option<SlotPosition>)> {
         let known = self.positions.iter().map(|(slot, at)| (*slot, Some(*at)));
         known.chain(self.slots.iter().flat_map(|slots| slots.iter()).map(|slot| (slot, None)))

@@ -21,7 +21,7 @@ use crate::{
     session::Session,
 };
 
-/// The longest name of a failed login that is recorded, in bytes.
+/// The user name of a failed login is truncated to this many bytes before it is recorded.
 const LOGGED_USER_NAME_LEN_MAX: usize = 128;
 
 impl Node {

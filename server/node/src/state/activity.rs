@@ -28,7 +28,7 @@ use tokio::{
 use super::Node;
 
 /// The interval ("round") at which an idle node's threads wake up. It is just over a second, so that work scheduled a
-/// second ahead is not missed by a hair.
+/// second ahead is already due at the next wake-up.
 pub const IDLE_ROUND_MS: u64 = 1_020;
 
 /// A node becomes idle after this many rounds of about a second without activity. That is long enough for the
@@ -45,8 +45,8 @@ pub struct Activity {
     quiet_rounds: AtomicU8,
     /// When the node last ceased to be idle, by the boot clock.
     woken_ms: AtomicU64,
-    /// Notified when activity ends the idle state. [`Node::run_idle_timer`] then wakes all threads, which spares the
-    /// request that work.
+    /// Notified when a request or other activity ends the idle state. [`Node::run_idle_timer`] then wakes all threads,
+    /// so that the request does not spend time on that.
     woken: Notify,
     rounds: watch::Sender<()>,
     /// Bound: one entry for each thread that sleeps in `park_if_idle`.
@@ -73,7 +73,7 @@ impl Activity {
         if self.is_idle() { 0 } else { now_boot_ms.saturating_sub(self.woken_ms.load(Relaxed)) }
     }
 
-    /// A timer with this period while the node is awake.
+    /// Returns a timer that ticks every `period` while the node is awake, and about once a second while it is idle.
     #[must_use]
     pub fn ticks(&self, period: Duration) -> IdleAwareInterval<'_> {
         let mut interval = interval(period);
@@ -94,7 +94,8 @@ impl Activity {
         true
     }
 
-    /// Counts towards becoming idle, or gives an idle node's threads one tick. Call it every [`IDLE_ROUND_MS`].
+    /// Counts one more round without activity. If the node is already idle, wakes its background threads for one tick
+    /// instead. Call it every [`IDLE_ROUND_MS`].
     pub fn begin_round(&self) {
         let count = |rounds: u8| (rounds < QUIET_ROUNDS_UNTIL_IDLE).then_some(rounds + 1);
         if self.quiet_rounds.fetch_update(AcqRel, Acquire, count).is_err() {
@@ -117,7 +118,7 @@ pub struct IdleAwareInterval<'a> {
 }
 
 impl IdleAwareInterval<'_> {
-    /// Waits for the next tick. Cancelling it loses none.
+    /// Waits for the next tick. Cancel-safe: dropping the future loses no tick.
     pub async fn tick(&mut self) {
         if !self.activity.is_idle() {
             self.interval.tick().await;
@@ -133,7 +134,7 @@ impl IdleAwareInterval<'_> {
 }
 
 impl Node {
-    /// Records activity. Call it before a key is changed.
+    /// Ends or postpones the node's idle state, in which background work slows down. Call it before a key is changed.
     #[inline]
     pub fn stay_awake(&self) {
         if self.activity.is_quiet_this_round() {

@@ -1,4 +1,4 @@
-//! The commands that are blocked, and the end of their waits. `executor/blocking.rs` describes the steps.
+//! Tracks blocked commands, such as BLPOP, and unblocks them. `executor/blocking.rs` describes the steps.
 
 use std::{
     collections::HashMap,
@@ -264,8 +264,8 @@ impl BlockedCommands {
         self.by_ticket.get(&ticket).map(|entry| entry.value().clone())
     }
 
-    /// Unregisters a blocked command, and sends its client `answer` with what `write` appends. The caller has taken its
-    /// `sender`.
+    /// Unregisters a blocked command, lets `write` append to the reply in `answer`, and sends that to the client. The
+    /// caller has taken `sender` out of `waiting.answer`.
     pub fn unregister_and_reply(
         &self,
         ticket: Ticket,
@@ -296,7 +296,8 @@ pub enum Unblocked {
 }
 
 impl BlockedHandle {
-    /// Waits for the end of a wait that started at `began`. The future may be dropped, and be created again.
+    /// Waits until the command is unblocked. Its timeout counts from `began`. The future may be dropped and created
+    /// again.
     pub async fn wait(&mut self, node: &Node, began: Instant) -> Unblocked {
         let mut deadline = self.timeout_ms.and_then(|timeout_ms| began.checked_add(Duration::from_millis(timeout_ms)));
         let until = self.waiting.until.clone().unwrap_or_default();
@@ -320,8 +321,8 @@ impl BlockedHandle {
         }
     }
 
-    /// Whether another thread is running the command again, or has sent the reply. Messages that the command has caused
-    /// may already be in the mailbox then, but the reply must be sent first.
+    /// Whether another thread is running the command again, or has produced its reply. The client's mailbox may then
+    /// hold push messages that the command has caused. They must not be sent before the reply.
     #[must_use]
     pub fn is_being_served(&self) -> bool {
         self.waiting.answer.try_lock().is_none_or(|answer| answer.is_none())
@@ -348,7 +349,8 @@ impl BlockedHandle {
         }
     }
 
-    /// Whether anything that the client sends ends the wait.
+    /// Whether further input from the client unblocks the command. True for a read that waits for another client to
+    /// load its key from the origin.
     #[must_use]
     pub fn ends_on_client_input(&self) -> bool {
         self.waiting.load.is_some()
@@ -405,7 +407,7 @@ impl BlockedHandle {
         request_with_timeout(self.waiting.command, &self.waiting.args.as_args(), rest_ms)
     }
 
-    /// Leaves the queues of the keys. Called after the reply.
+    /// Removes the command from the wait queues of its keys. Called after the reply.
     pub fn leave_wait_queues(&self, node: &Node) {
         for bytes in &self.waiting.keys {
             let mut shard = node.store.lock(node.store.key(self.waiting.circumstances.db, bytes).shard());

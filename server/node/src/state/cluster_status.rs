@@ -107,8 +107,8 @@ impl Node {
             && self.cluster.may_write()
             && self.cluster.catalog.read(Catalog::is_initialized)
             && !self.snapshots.is_loading()
-            // Waiting for other members after a restart counts as ready: an orchestrator may start them only
-            // afterwards.
+            // A node that waits for the other members after a restart counts as ready: an orchestrator may start them
+            // only once this node is ready.
             && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }
 }

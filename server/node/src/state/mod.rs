@@ -48,8 +48,8 @@ use crate::{
     tls::current::CurrentTls,
 };
 
-/// How far one transaction or script may take the node beyond `maxmemory`, and how much it may write to a slot of a
-/// cluster.
+/// Two limits for one transaction or script: the bytes by which it may exceed `maxmemory`, and, in a cluster, the bytes
+/// that it may write to one slot.
 const TRANSACTION_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 const TRANSACTION_TOO_LARGE: CommandError =
@@ -118,7 +118,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Access to the keys for the node's own work.
+    /// Returns access to the keys for background work, outside any client's command.
     pub fn keyspace(&self) -> Keyspace<'_> {
         Keyspace::new(&self.store, &self.hub, CommandContext::background_at(clock::unix_ms()))
     }

@@ -60,14 +60,14 @@ pub struct State {
     pub failure: Option<String>,
     /// The end of the last successful save (Unix time).
     pub saved_ms: Option<u64>,
-    /// The node's count of changes when the last successful save began.
+    /// The node's count of key changes when the last successful save began.
     pub saved_changes: u64,
     /// The keys that the last load has stored.
     pub loaded_keys: u64,
     /// The keys that the last load skipped because they had expired.
     pub expired_keys: u64,
-    /// The node's previous run, as read from the `.run` file at startup. If writing that file fails, it still names
-    /// this run.
+    /// The run that the `.run` file named at startup. If this node fails to rewrite the file, that run stays in it, and
+    /// must not be mistaken for another node that uses the same directory.
     pub run_at_start: Option<NodeRun>,
     /// `Some(true)` after a SHUTDOWN that saves, `Some(false)` after SHUTDOWN NOSAVE, and otherwise `None`.
     pub saves_at_end: Option<bool>,

@@ -86,7 +86,7 @@ impl Survey {
         self.links.get_or_init(|| links);
     }
 
-    /// The messages for [`Node::on_survey`]. Only the first caller gets any.
+    /// Returns the receiver of the messages for [`Node::on_survey`]. Receivers from later calls get no messages.
     pub fn open_inbox(&self) -> mpsc::Receiver<ReceivedSurveyMessage> {
         let (sender, receiver) = mpsc::channel(INBOX_LEN_MAX);
         self.inbox.get_or_init(|| sender);
@@ -107,7 +107,7 @@ impl Survey {
         }
     }
 
-    /// Frees answers that are too old.
+    /// Frees the cached details of the members once they have expired.
     pub fn drop_expired_details(&self) {
         self.round.lock().take_if(|(began, _)| began.elapsed() > DETAILS_CACHED_FOR);
     }
@@ -171,7 +171,7 @@ impl Node {
         }
     }
 
-    /// The number of live members that hold keys, and `replicas`.
+    /// Returns the number of live members that hold keys, and the configured number of replicas.
     pub fn cluster_shape(&self) -> ClusterShape {
         let settings = self.settings.load();
         let status = self.cluster.status(&settings);
@@ -257,7 +257,7 @@ impl Node {
         })
     }
 
-    /// The advice for the whole cluster, with the names that a user may see.
+    /// Computes the report of `rondache advise` for the whole cluster. It shows only key names that `user` may read.
     pub fn advise(&self, gathered: &GatheredDetails, user: &User) -> Advice {
         let settings = self.settings.load();
         let observed: Vec<NodeObservation> = gathered.members.iter().map(|member| member.observed).collect();

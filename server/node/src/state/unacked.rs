@@ -40,7 +40,7 @@ pub struct UnackedWrite {
     pub replicas: ReplicaAckTargets,
     /// How many replicas must confirm the write.
     pub wanted: usize,
-    /// The range of its reply among the batch's replies.
+    /// The position of the write's reply among the batch's replies.
     pub reply: Range<usize>,
     /// The index of the write's request, if the batch tracks its requests individually.
     pub nth: Option<usize>,
@@ -66,7 +66,8 @@ impl UnackedWrite {
             && slots().all(|written| node.store.changes().try_confirm_write(*written))
     }
 
-    /// Splits a write to many slots into groups with the same replicas, so that each group is checked at once.
+    /// Splits a write that spans many slots into groups of slots with the same replicas. Each group then needs only one
+    /// check for acknowledgements.
     pub fn group_by_replicas(
         slots: impl Iterator<Item = (WrittenSlot, ReplicaAckTargets)>,
         wanted: usize,

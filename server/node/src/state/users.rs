@@ -66,8 +66,8 @@ impl Node {
         if self.cluster.catalog.read_from_quorum() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
-    /// Checks that new settings would not lock out the other live members, if any. Only loopback is tried as their
-    /// address.
+    /// Checks that new settings would not lock out the other live members, if any. It tests only the loopback address,
+    /// not the members' real addresses.
     ///
     /// # Errors
     /// The reason why the members would be refused.

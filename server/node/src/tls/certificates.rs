@@ -69,7 +69,7 @@ pub enum TlsError {
     Authorities(#[from] VerifierBuilderError),
 }
 
-/// Reads the files that the settings name.
+/// Builds the rustls configuration from the settings, and from the certificate and key files that they name.
 pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
     let chain = load_certificates(require_path("tls-cert-file", &settings.cert_file)?)?;
     let key = private_key(require_path("tls-key-file", &settings.key_file)?, &settings.key_password.0)?;

@@ -8,7 +8,7 @@ use tokio_rustls::rustls::{SupportedCipherSuite, crypto::ring::cipher_suite as r
 /// A suite with its name, and the names of the groups that it belongs to.
 type Suite = (SupportedCipherSuite, &'static str);
 
-/// The groups that all suites belong to.
+/// The OpenSSL group names that match every supported cipher suite.
 const GROUPS_OF_ALL_SUITES: &str = "DEFAULT ALL HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
 
 /// The suites of TLS 1.2 that a list selects, in its order.

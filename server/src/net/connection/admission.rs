@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{BatchEnd, Connection, READ_BUF_LEN};
 
-/// How often a large request that waits checks the memory budget, and one that is read beyond the budget checks its
-/// rate.
+/// The interval of two checks for a large request: whether the memory budget has room for it now, and, if it is read
+/// beyond the budget, whether its client sends fast enough.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A client whose request is read beyond the memory budget must send this fast while others wait for that right. It is

@@ -311,7 +311,8 @@ impl Connection {
         Poll::Ready(turn)
     }
 
-    /// Call this if the connection ends before it waits for a batch's blocked command, which would still pop an element.
+    /// Cancels the batch's blocked command, if any. Call this if the connection closes before it starts to wait for
+    /// that command. Otherwise the command would still pop an element, which no client would get.
     fn abandon_if_blocked(&self, end: &BatchEnd) {
         if let BatchEnd::Blocked(blocked) = end {
             blocked.abandon(&self.node);
@@ -483,7 +484,7 @@ impl Connection {
     #[inline]
     fn update_buffer_stats(&mut self) {
         self.session.client.mailbox.set_unsent(self.unsent.len());
-        // A long argument needs no condition of its own: the start of its request is always in `pending`.
+        // No need to check `long_arg` and `incoming`: while either is set, the start of its request is in `pending`.
         if self.counted_bytes > 0
             || self.pending.capacity() > 0
             || !self.unsent.is_empty()
@@ -515,8 +516,8 @@ impl Connection {
         }
     }
 
-    /// Counts this connection's buffers as clients' memory, for which no keys are evicted. Closes clients if all of
-    /// them together use too much.
+    /// Reports the size of this connection's buffers to the node's memory accounting. Client buffers do not cause key
+    /// eviction. Instead, clients are closed if their buffers together exceed the limit.
     fn set_charged_buffer_bytes(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.counted_bytes, bytes);
         if bytes != before {

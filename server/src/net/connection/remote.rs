@@ -237,7 +237,7 @@ impl Connection {
     }
 }
 
-/// Ends the wait of a client's blocking command, with an error or like its timeout.
+/// Unblocks a client's remote command. The client gets an error if `with_error` is set, otherwise the timeout reply.
 fn unblock(worker: &mut Worker, key: RemoteBatchKey, client: u64, with_error: bool) {
     match worker.links.batch_mut(key) {
         Some(remote) if matches!(remote.kind, Kind::Wait(_)) => remote.end_wait(with_error),

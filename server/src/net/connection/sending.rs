@@ -74,7 +74,8 @@ impl Connection {
 
     fn read_ahead_within_budget(&mut self, cx: &mut Context<'_>) {
         let chunks_max = self.node.settings.load().query_buffer_len_max / READ_BUF_LEN;
-        // Half of the budget stays free for the large requests of others.
+        // Read ahead only while the bytes in flight would fit into the memory budget twice. So half of the budget stays
+        // free for other clients' large requests.
         let has_room = |memory: &Memory| memory.fits_in_flight_budget(memory.in_flight_bytes() as usize);
         while self.read_ahead.len() < chunks_max && has_room(&self.node.memory) {
             let unfilled = self.read_ahead.pop_back_if(|last| last.len() < READ_BUF_LEN);
@@ -94,7 +95,7 @@ impl Connection {
         }
     }
 
-    /// Takes the oldest chunk that was read ahead, as if it had just arrived.
+    /// Executes the requests in the oldest chunk of `read_ahead`, as if that chunk had just arrived.
     #[cold]
     pub(super) fn execute_read_ahead(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> BatchEnd {
         let chunk = self.read_ahead.pop_front().unwrap_or_default();

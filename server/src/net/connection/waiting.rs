@@ -69,7 +69,7 @@ impl Connection {
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
                 self.pending.splice(0..0, blocked.encode_request(rest_ms));
                 if blocked.is_silent && self.session.modes.reply_mode == ReplyMode::On {
-                    // The first attempt has used up CLIENT REPLY SKIP.
+                    // The first attempt has used up CLIENT REPLY SKIP. Set it again, so that the retry sends no reply.
                     self.session.modes.reply_mode = ReplyMode::Skipping;
                     self.session.update_is_plain();
                 }

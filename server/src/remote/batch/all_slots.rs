@@ -40,8 +40,8 @@ impl RemoteBatch {
         self.request_missing_slots(routing);
     }
 
-    /// Records which slots the nodes' replies cover, and asks again for the rest. Returns whether these replies have
-    /// made progress. `None`: the command is complete, or has failed.
+    /// Records which slots the nodes' replies cover, and asks again for the rest. Returns whether the last round
+    /// covered any slot or deleted any key. `None`: the command is complete, or has failed.
     pub(crate) fn next_all_slots_round(&mut self, routing: &Routing) -> Option<bool> {
         let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
         let (is_flush, mut is_last) = (gather.merge == Merge::Flushed, false);

@@ -45,7 +45,7 @@ use super::merge::SplitCommand;
 
 /// The remote requests of one batch.
 ///
-/// Bound: a batch's length in requests; the client's query buffer limit in bytes.
+/// Bound: the number of requests by the length of a batch, and their bytes by the client's query buffer limit.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteBatch {
     /// The requests as the client sent them.
@@ -92,7 +92,7 @@ pub(crate) struct RetrySchedule {
     pub(crate) tries: u32,
     /// Frames sent so far.
     pub(crate) frames: u16,
-    /// The counter of route changes at the last dispatch.
+    /// `Routing::change_count` when requests were last dispatched. Another value means that routes have changed since.
     pub(crate) seen_changes: u64,
     /// The request bytes that this batch has added to `Links::parked_bytes`, the total that waits for slot owners.
     pub(crate) parked_bytes: usize,
@@ -160,14 +160,14 @@ pub(crate) struct PlainBatchState {
     /// Set if reads of the batch may wait for other clients to load their keys. Any input from the client ends that
     /// wait.
     pub(crate) reads: Option<WaitingReads>,
-    /// Whether there is a WATCH of a client that watched no keys at other nodes before.
+    /// Whether the batch has a WATCH that starts a new watch: the client watched no keys at other nodes before.
     pub(crate) begins_watch: bool,
 }
 
 /// The state of a batch's reads that may wait for other clients to load their keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitingReads {
-    /// How long the client had already waited for such loads before this batch began.
+    /// How long the client had already waited for other clients' loads before this batch began.
     pub(crate) waited_before_ms: u32,
     /// Whether an owner has made one of the reads wait for another client's load.
     pub(crate) has_waited: bool,
@@ -238,8 +238,8 @@ impl RemoteBatch {
         Some(Preface { turn, client: self.client.clone(), slots })
     }
 
-    /// Fails the waiting requests that are addressed to dead nodes. A command on all nodes or all keys drops them
-    /// instead.
+    /// Fails the unsent requests that are addressed to dead nodes. For a command on all nodes or all keys, removes
+    /// these requests instead, so that the command continues without the dead nodes.
     pub(crate) fn drop_dead_targets(&mut self, is_dead: impl Fn(PeerIndex) -> bool) {
         for index in (0..self.items.len()).rev() {
             let item = &self.items[index];
@@ -379,7 +379,7 @@ impl RemoteBatch {
     }
 }
 
-/// The slot of a request that goes to a node rather than to a slot's owner.
+/// The placeholder in `slot` for a request that is addressed to a node rather than to a slot's owner.
 pub(crate) const NO_SLOT: u16 = u16::MAX;
 
 /// Where a request goes.
@@ -573,8 +573,8 @@ impl RemoteBatch {
         self.reject_unconfirmed_local(unconfirmed);
     }
 
-    /// Retries locally executed requests at the new owners of their slots, together with the later requests for the
-    /// same slots.
+    /// Retries the requests at the indexes `lost`, which ran here but whose slots moved before the replicas confirmed
+    /// them. Later reads of the same slots are repeated, too.
     fn retry_lost(&mut self, mut lost: Vec<usize>) {
         lost.sort_unstable();
         for index in &lost {

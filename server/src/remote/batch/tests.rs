@@ -216,7 +216,7 @@ fn split_read_returns_the_error_of_a_failed_part() {
     assert_eq!(merged_reply(Merge::Sum, false, &[Ok(b":1\r\n"), Err(down)]), format!("-{down}\r\n"));
 }
 
-/// An unconfirmed write of a request, or of the local reply at that range.
+/// An unconfirmed write. It belongs to remote request `nth`, or else to the local reply at the byte range `reply`.
 fn unconfirmed_write(nth: Option<usize>, reply: Range<usize>, is_lost: bool) -> UnackedWrite {
     let written = WrittenSlot { slot: 1, at: SlotPosition { epoch: 1, seq: 1 } };
     UnackedWrite { written, others: vec![], replicas: vec![], wanted: 1, reply, nth, is_lost, is_optional: false }

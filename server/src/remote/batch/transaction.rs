@@ -279,7 +279,7 @@ impl CrossSlotTransaction {
                     gather.write_parts(&parts, command.is_write, reply.buf());
                 }
                 (None, Some(only)) => write_part(part(only), &mut reply),
-                // Not reached: each command has a part.
+                // Not reached: each command belongs to at least one unit, so `parts` is never empty.
                 (None, None) => reply.null(),
             }
         }

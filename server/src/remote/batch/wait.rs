@@ -73,7 +73,7 @@ impl RemoteBatch {
         is_late
     }
 
-    /// Ends a WAIT with the last count, or with an error (CLIENT UNBLOCK).
+    /// Ends a WAIT. Its reply is the number of replicas from the last poll, or the error of CLIENT UNBLOCK.
     pub(crate) fn end_wait(&mut self, with_error: bool) {
         let Kind::Wait(wait) = self.kind else { return };
         self.kind = Kind::default();

@@ -134,7 +134,8 @@ impl Link {
             .then_some(leader.place)
     }
 
-    /// Registers a request to share the reply of read `nth` in frame `id`. Returns the frame number for the request.
+    /// Lets a request share the reply of read `nth` in frame `id`. Returns the dummy frame number by which the request
+    /// is found in its batch when that reply arrives.
     pub(super) fn attach_to_queued_read(
         &mut self,
         key: RemoteBatchKey,
@@ -150,7 +151,8 @@ impl Link {
         frame
     }
 
-    /// Marks the requests that awaited copies of the discarded frame's replies as unsent. They all belong to `remote`.
+    /// Call this when frame `id` is discarded. Marks the reads that were to share its replies as unsent again. They all
+    /// belong to `remote`.
     pub(super) fn requeue_merged_reads(&mut self, id: u64, remote: &mut RemoteBatch) {
         self.leaders.clear();
         self.followers

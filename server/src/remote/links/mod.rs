@@ -129,7 +129,7 @@ impl Links {
         }
     }
 
-    /// Ends the wait of a client's reads for other clients' loads.
+    /// Makes the reads of this batch stop waiting for values that other clients are loading from the origin.
     pub(crate) fn end_load_wait(&mut self, key: RemoteBatchKey, client: u64) {
         let mut payload = client.to_le_bytes().to_vec();
         payload.push(0);
@@ -242,7 +242,7 @@ impl Links {
     }
 }
 
-/// Appends a frame of a few bytes, which always fits.
+/// Appends a frame whose payload is so short that it cannot exceed the frame length limit.
 fn put_small_frame(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
     let begun = frame::begin(out, kind, 0);
     out.extend_from_slice(payload);
@@ -291,7 +291,7 @@ struct Link {
 }
 
 impl Link {
-    /// Updates the count after bytes were appended to `out`.
+    /// Updates `queued` after bytes were appended to `out`.
     fn update_total_queued_bytes(&mut self) {
         self.queued = self.written + self.out.len() as u64;
     }
@@ -310,7 +310,7 @@ pub(crate) struct RemoteBatchKey {
     generation: u32,
 }
 
-/// The capacity that the queues of all idle links of a worker keep together.
+/// The total buffer capacity that a worker's idle links keep for reuse when their send queues are shrunk.
 const QUEUE_BYTES_KEPT: usize = 1024 * 1024;
 
 const INDEX_BITS: u32 = 24;
@@ -347,7 +347,7 @@ struct BatchCell {
 const SPARE_BATCHES_MAX: usize = 64;
 
 impl Links {
-    /// An empty [`RemoteBatch`] for a batch.
+    /// Returns an empty [`RemoteBatch`], a recycled one if possible.
     #[inline]
     pub(crate) fn take_spare_batch(&mut self) -> Box<RemoteBatch> {
         self.spare.pop().unwrap_or_default()
@@ -391,7 +391,7 @@ impl Links {
         let mut remote = place.remote.take()?;
         (place.generation, place.write_number_min) = (key.next_generation(), None);
         self.free.push(key.index);
-        // Reset the batch's count while subtracting it, so that a reused batch does not subtract it again.
+        // Zero the batch's `parked_bytes`, so that they are not subtracted again when the batch is reused.
         self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
         Some(remote)
     }
@@ -422,7 +422,7 @@ pub(crate) enum RoutingDecision {
     Hold,
     /// The request fails: the owner is dead, and no replica takes over.
     Down,
-    /// The chosen replica cannot be reached.
+    /// The replica that was chosen for this read cannot be reached.
     Unreachable,
     /// The request runs on this node.
     Here,
@@ -447,7 +447,7 @@ impl SlotDecisions {
         self.list.iter().rev().find(|(of, _)| *of == slot).map(|(_, decision)| *decision)
     }
 
-    /// Stores a decision. The last one for a slot counts.
+    /// Stores where the slot's requests go. Overrides any earlier decision for that slot.
     pub(crate) fn set(&mut self, slot: u16, decision: RoutingDecision) {
         self.slots.insert(slot);
         self.list.push((slot, decision));
@@ -680,7 +680,7 @@ impl Links {
     }
 
     fn open_frame(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, peer: PeerIndex) -> OpenFrame {
-        // Reserves numbers for all requests of the batch, so that those in one frame are consecutive.
+        // Reserve write id numbers for all requests of the batch, so that the numbers in one frame are consecutive.
         let (origin, next) = (self.origin, self.reserve_write_numbers(key, remote.items.len()));
         let number = remote.schedule.take_frame_number();
         let id = key.frame_id(number);
@@ -761,8 +761,9 @@ fn assign_replies(
         match status {
             // Retry this request, too: it ran after a write to the same slot that a change of owner has lost.
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
-            // An owner of version 0.1 that stops before EXEC sends its last `+OK` or `+QUEUED`. It may run later requests
-            // for the slot, and then the transaction cannot be sent again without changing their order.
+            // The transaction has not run: an owner of version 0.1 that stops before EXEC replies with its last `+OK`
+            // or `+QUEUED`. Retry it, unless the batch has later requests for the slot. The owner may have run them, so
+            // a retry would change the order.
             Status::Done if item.manner.is_unit && remote.replies.get(from) == Some(&b'+') => {
                 let slot = item.slot;
                 remote.set_request_state(index, State::Waiting);

@@ -44,7 +44,8 @@ impl StepTimings {
     }
 }
 
-/// The change list has 14,000 entries here. Removing repeated keys from the longest one, with 32,768, takes 1 to 3 ms.
+/// The limit of 1 ms holds for this test's change list of 14,000 entries. A list of the maximum length, 32,768, needs 1
+/// to 3 ms to remove its repeated keys.
 #[test]
 #[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {

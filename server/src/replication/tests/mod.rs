@@ -99,7 +99,7 @@ impl TestNode {
         self.run_at(NOW_MS, line)
     }
 
-    /// The node's data of a slot.
+    /// The digest of each key that the node holds in the slot.
     fn content(&self, slot: u16) -> KeyDigests {
         slot_key_digests(&self.node.store, slot)
     }
@@ -152,7 +152,7 @@ impl World {
         self.0[index].identity()
     }
 
-    /// Makes the first node the owner of a slot. The others follow it without a replica.
+    /// Makes the first node the owner of a slot. The other nodes route the slot to it, and are not replicas.
     fn assign_slot_to_first_node(&mut self, slot: u16) {
         let owner = self.id(0);
         self.0[0]

@@ -195,7 +195,7 @@ fn slot_does_not_resume_before_the_rivals_deletions_are_merged() {
     let TestNode { node, storage, .. } = &mut world.0[1];
     let (is_done, began) = (AtomicBool::new(false), Barrier::new(2));
     storage.execute_order(slot(), Order::Park);
-    // Many orders in between give the reader time.
+    // Repeat `Unpark`, so that the other thread has time to see the stale key if the slot resumes before `Merge`.
     let orders = [vec![Order::Unpark; 100_000], vec![Order::Merge(theirs)]].concat();
     std::thread::scope(|scope| {
         scope.spawn(|| {

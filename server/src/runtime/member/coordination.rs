@@ -92,7 +92,8 @@ pub(crate) struct Coordination {
     pub(super) counted: LossCounts,
     whole_sizes: WholeDatabaseSizes,
     pub(super) reports: Reports,
-    /// The digest of the table, version of the view and setting by which the replicas for reads were last chosen.
+    /// The inputs of the last choice of replicas for reads: the slot table's digest, the view's version and
+    /// `read-from`.
     reads_chosen_by: ReadRouteInputs,
     pub(super) storage: NodeStorage,
     /// The actions that the caller has yet to carry out. Bound: the outputs of one batch of inputs.
@@ -101,7 +102,7 @@ pub(crate) struct Coordination {
     started: Instant,
     pub(super) view: Arc<View>,
     pub(super) ticks: u64,
-    /// When this process last resumed from a freeze that the coordinator was notified of, by the boot clock.
+    /// When the last freeze of this process ended, by the boot clock. Keeps the coordinator from handling it twice.
     gap_end_ms: u64,
     /// Whether `enter_cluster` has applied the cluster's parameters. The cluster thread may have joined earlier.
     pub(crate) has_entered: bool,
@@ -452,7 +453,7 @@ impl Coordination {
         self.tick_departure();
     }
 
-    /// Chooses the replicas that serve reads, if anything has changed.
+    /// Recomputes which replicas serve reads, if the slot table, the members or `read-from` have changed.
     fn update_read_routes(&mut self) {
         let read_from = self.node.settings.load().cluster.read_from;
         let sources = (self.coordinator.table(), self.view.as_ref());

@@ -42,8 +42,9 @@ use tokio::{
 const MERGE_MESSAGE_DELAY: Duration = Duration::from_millis(200);
 /// A node gives up if the other cluster accepts none of its changes for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of slots per message, and the approximate maximum number of changes.
+/// The maximum number of slots whose change lists are sent to the other cluster in one message.
 const SLOTS_PER_MESSAGE_MAX: usize = 256;
+/// The approximate maximum number of changes in one such message.
 const CHANGES_PER_MESSAGE_MAX: usize = 50_000;
 
 /// Handles the merge of two clusters. If this node's cluster stays, deletes the keys that the other one has changed. If

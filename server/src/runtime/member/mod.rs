@@ -87,7 +87,7 @@ fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
     }
 }
 
-/// Which nodes may be members, by the current settings.
+/// Returns a callback that checks whether the current settings allow a peer at a given address.
 fn member_address_check(node: &Arc<Node>) -> AddressCheck {
     let node = node.clone();
     Arc::new(move |addr| node.settings.load().check_peer_allowed(addr))
@@ -107,7 +107,7 @@ fn keep_credentials_updated(node: &Node, net: &ClusterNet) {
     });
 }
 
-/// Adds refused connections to the audit log.
+/// Returns a callback that adds refused connections to the audit log.
 fn refusal_audit_callback(node: &Node) -> OnRefusal {
     let audit = node.records.audit.clone();
     Arc::new(move |from, reason| audit.add(&Event::MemberRefused { address: from.to_string(), reason }))

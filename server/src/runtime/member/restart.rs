@@ -62,15 +62,15 @@ pub(super) struct Restart {
     /// What each live member, including this node, has announced about its snapshot and its last run.
     offers: BTreeMap<Identity, Offer>,
     offered: Option<Instant>,
-    /// When a member last announced its snapshot for the first time. The wait for missing members counts from here.
+    /// When the most recent member was added to `offers`. The wait for missing members counts from here.
     last_offer_at: Instant,
     /// The slots that are being loaded, and the channel on which the loading thread reports success or failure.
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     phase: Phase,
     /// The shutdown snapshot that this node has loaded.
     loaded: Option<SnapshotFile>,
-    /// Set if the loaded snapshots have proved outdated: the slots whose strings and hashes this node has not deleted
-    /// yet, and when it last did so for a slot.
+    /// Set if the loaded snapshots have proved outdated: the slots whose strings and hashes this node has yet to
+    /// delete, and the time of the last such deletion.
     outdated: Option<(BTreeSet<u16>, Instant)>,
     /// The generations (start times) of all members seen since this node started. Bound: one per peer in `Routing`.
     generations: BTreeSet<u64>,
@@ -160,8 +160,8 @@ impl Coordination {
         self.restart.offers.remove(&from);
     }
 
-    /// Checks whether a member that joins late has served clients since the cluster's snapshots were saved. If so, they
-    /// are outdated, and all members begin to delete their strings and hashes.
+    /// Checks whether a member that joins late has served clients since the cluster's snapshots were saved. If so, the
+    /// snapshots are outdated, and all members begin to delete the strings and hashes of the spread databases.
     fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
         let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
@@ -194,8 +194,8 @@ impl Coordination {
         if self.departure.is_some() && self.node.snapshots.is_restarting.load(Relaxed) {
             return;
         }
-        // Do not announce the snapshot while a standalone node has all slots to load: the message cannot describe its
-        // dump.rdb. Without an announcement, a joining node waits and claims no slots.
+        // Send no `Offer` while this node has yet to load all slots from a standalone `dump.rdb`, which an `Offer`
+        // cannot describe. Without the offer, a joining node waits and claims no slots.
         let has_all =
             restart.remains.has_standalone_dump_to_load() || restart.remains.is_alone && restart.loading.is_some();
         let may_offer = restart.phase == Phase::Vacant && !has_all;

@@ -36,7 +36,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct StatusPublisher {
     built_at: Option<Instant>,
-    /// The digest of the table, version of the view and number of the placement that the last status shows.
+    /// What the last status was built from: the slot table's digest, the view's version and the placement's number.
     shown_versions: (u64, u64, u64),
     slots: SlotSummary,
     has_been_warm: bool,
@@ -233,8 +233,8 @@ impl StatusPublisher {
         }
         let placement = self.shown_versions.2;
         let begun = self.rebalancing.get_or_insert(RebalanceStart { at: Instant::now(), slots: slots_left, placement });
-        // Reset the total of slots to move when a new placement arrives. Until then all slots were counted, which is
-        // too many.
+        // Reset the total of slots to move when a new placement arrives. While there was no placement for the current
+        // members, every slot counted as one to move.
         let is_same = std::mem::replace(&mut begun.placement, placement) == placement;
         begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;

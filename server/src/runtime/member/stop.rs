@@ -36,7 +36,7 @@ const LINGER_AFTER_PARKING: Duration = Duration::from_millis(100);
 /// This node's progress in a coordinated stop of the whole cluster.
 #[derive(Debug, Default)]
 pub(super) struct ClusterStop {
-    /// This node's step, and when it began.
+    /// The step of the cluster stop that this node is in, and when the step began.
     step: Option<(Step, Instant)>,
     sent: Option<Instant>,
     /// Whether the node lacked a quorum, with members unreachable, when it stopped serving. Recorded at that moment,
@@ -72,8 +72,8 @@ impl ClusterStop {
 }
 
 impl Coordination {
-    /// Records another member's progress in the stop. `positions` is `None` if the member is ready but has not parked
-    /// yet.
+    /// Records another member's progress in the cluster stop. `positions` are the final replication positions of its
+    /// slots. `None`: the member is ready to stop, but has not reached `Step::Parked` yet.
     pub(super) fn on_member_stopping(&mut self, from: Identity, positions: Option<Vec<(u16, SlotPosition)>>) {
         let run = self.view.get(&from).and_then(|member| NodeRun::of(&member.info));
         self.stop.ready_members.entry(from).or_insert((run, false)).1 |= positions.is_some();

@@ -85,7 +85,7 @@ async fn receive(replication: Arc<Replication>, from: Identity, (number, session
     }
 }
 
-/// Assigns each new stream to a worker, until the node shuts down.
+/// Starts a sender task on a worker for each new outgoing replication stream, until the node shuts down.
 pub(super) async fn spawn_stream_senders(
     replication: Arc<Replication>,
     credentials: Arc<Credentials>,

@@ -59,8 +59,8 @@ impl Coordination {
                     let mut sent = clock::instant();
                     for (from, message) in batch.take(INPUTS_PER_TURN) {
                         self.on_control_message(from, message);
-                        // Send the replies so far if the batch takes long. It can, because one message may cover a
-                        // thousand slots.
+                        // In a slow batch, send the pending replies without waiting for the batch's end. A single
+                        // message may cover a thousand slots.
                         if clock::since(sent) >= TICK {
                             self.execute_outputs(&net).await;
                             sent = clock::instant();

@@ -62,7 +62,7 @@ impl LastRun {
         Some(Self::read(&node_file_path(settings, "run")?)?.run)
     }
 
-    /// Writes the file, if the node has one.
+    /// Writes the `.run` file. Does nothing if the node keeps no files.
     pub(crate) fn write(&self, settings: &Settings) -> Result<(), String> {
         let Some(path) = node_file_path(settings, "run") else { return Ok(()) };
         let text = serde_json::to_string(self).map_err(io::Error::from);
@@ -76,8 +76,8 @@ pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.snapshots.file_name)
 }
 
-/// The path of `rondache-PORT.extension`. `None`: the node keeps no such files. Without a configured `dir` it does so
-/// only if its `.run` file already exists, so that existing files stay up to date.
+/// The path of `rondache-PORT.extension`. `None`: the node keeps no such files. Without a configured `dir`, a node
+/// keeps them only if its `.run` file already exists, so that existing files stay up to date.
 fn node_file_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     let path = Path::new(&settings.dir).join(saved::file_name(port));

@@ -39,9 +39,10 @@ use super::{
 const TICK: Duration = Duration::from_secs(1);
 /// After a failure, the next automatic save begins at least this long after the failed one began, as in Redis.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// Automatic saves begin at least this many times the last save's duration apart, so that the disk is mostly idle.
+/// From the start of one save to the next automatic one, at least the save's duration times this factor must pass. So
+/// the disk is mostly idle.
 const SAVE_INTERVAL_TO_DURATION_RATIO: u32 = 4;
-/// The bytes that are written at once.
+/// About this many bytes of a snapshot are buffered for one write to the file.
 const WRITE_LEN: usize = 128 * 1024;
 /// The file is synced after this many bytes. Dirty pages count against a container's memory limit.
 const BYTES_PER_FSYNC: usize = 32 * 1024 * 1024;
@@ -66,7 +67,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Whether a save is requested or due, and allowed. Also reports the last failure as a problem.
+/// Whether a save should start now: a command or a save point asks for one, and the node may save. If the last save
+/// failed, also keeps that failure in the node's list of problems.
 fn is_save_due(node: &Node) -> bool {
     let (settings, changes, state) = (node.settings.load(), node.key_change_count(), node.snapshots.state.lock());
     let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
@@ -146,8 +148,8 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
     }
     let (saves, parting, is_saved) = {
         let (_idle, mut state) = (snapshots.saving.lock(), snapshots.state.lock());
-        // Skip the final save only if SHUTDOWN has just saved. An unchanged counter is not enough, because it misses
-        // changes of functions.
+        // Skip the final save only if SHUTDOWN has just saved. An unchanged `key_change_count` alone is not enough,
+        // because it does not count changes of function libraries.
         let is_recent = state.saves_at_end == Some(true)
             && state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
         (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.key_change_count())

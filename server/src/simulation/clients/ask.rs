@@ -73,7 +73,7 @@ pub(in crate::simulation) enum ClientRequest {
     Push(u16, i64),
     /// BLPOP from the lists of some slots.
     Pop(Vec<u16>),
-    /// SET with PX of a separate key, whose deadline is checked.
+    /// SET with PX, on a key that is used only to check deadlines. The fields are slot, value, and TTL in ms.
     SetFor(u16, i64, u64),
     /// MGET, MSET and DEL of the keys of several slots.
     GetSome(Vec<u16>),

@@ -319,8 +319,8 @@ impl History {
         };
         let failovers = self.failovers.get(&slot).map_or(&[][..], Vec::as_slice);
         let next_failover = |since: Duration| failovers.iter().copied().find(|at| *at >= since);
-        // The time until which a failover may undo a write: that of its reply, or without a reply that of the next
-        // failover. Equal times count too, because their order is unknown.
+        // A failover may undo a write until the client has its reply. For a write without a reply, use the first
+        // failover after the connection was lost. The bound is inclusive: simultaneous events have no known order.
         let told_at = |write: &Operation| {
             let ended = self.ended[&write.client];
             write.returned.or_else(|| next_failover(ended)).unwrap_or(ended)
@@ -330,8 +330,8 @@ impl History {
                 operations.iter().filter(|write| write.called <= seen.min(at) && has_made_it(write.action));
             made_it.any(|write| told_at(write) >= at)
         };
-        // Try the next failover after both the read's start and its reply. A pipeline or a frozen node can delay the
-        // reply beyond a failover.
+        // Check two failovers: the first after the read was sent, and the first after its reply. They differ if a
+        // pipeline or a frozen node has delayed the reply beyond a failover.
         [read.called, seen].into_iter().filter_map(next_failover).any(undoes)
     }
 }

@@ -108,8 +108,8 @@ pub(super) struct SimNode {
     pub(super) is_leaving: bool,
     /// When its process ends, after it has notified the others that it leaves.
     pub(super) ends_ms: Option<u64>,
-    /// Decides when this node stops looking for its former members, and restarts the cluster itself. `None`: it has
-    /// none.
+    /// Decides when this node stops looking for its former members, and restarts the cluster itself. `None`: the node
+    /// has no former members.
     pub(super) founding: Option<BootstrapDecider>,
     lacks_memory: bool,
     /// The content of its `.cluster` file.
@@ -223,7 +223,7 @@ impl SimNode {
         &self.coordination.coordinator
     }
 
-    /// Enters a cluster with these members, which the node has started or found.
+    /// Makes the node a member of the cluster with `members`. `role` says whether it has started or joined the cluster.
     pub(super) fn enter_cluster(&mut self, now: Now, members: Vec<MemberRecord>, role: JoinedAs) {
         if self.is_joined && self.founding.is_none() {
             return;
@@ -305,7 +305,7 @@ impl SimNode {
         self.view.live().map(|member| member.info.identity).filter(|identity| *identity != me).collect()
     }
 
-    /// Does the work that is due.
+    /// Runs the node's periodic work that is due at `now`, such as gossip, join attempts and coordinator ticks.
     pub(super) fn tick(&mut self, now: Now, random: &mut fastrand::Rng) {
         let age_ms = now.ms - self.born_ms;
         if now.ms >= self.membership.next_due_ms() {

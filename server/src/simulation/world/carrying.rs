@@ -15,7 +15,7 @@ use crate::simulation::{
 
 /// The time limit for a handshake.
 const DIAL_DEADLINE_MS: u64 = 1_000;
-/// As in `bus/relay.rs`: a direct connection has this long before another node is asked to pass it on.
+/// How long a node tries to connect directly before it asks another node to relay, as in `bus/relay.rs`.
 const RELAY_FALLBACK_DELAY_MS: u64 = 250;
 
 impl World {
@@ -80,7 +80,8 @@ impl World {
         }
     }
 
-    /// One round of a node that looks for its former cluster, as in `thread/joining.rs`. All hosts are its seeds.
+    /// Lets a restarted node ask all other hosts once for its former cluster, as in `thread/joining.rs`. If none of
+    /// them is a reachable member, the node may restart the cluster itself.
     fn ask_saved_members(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
         let mut found = Vec::new();
         for to in (0..self.hosts.len()).filter(|to| *to != host) {

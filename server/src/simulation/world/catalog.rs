@@ -10,7 +10,7 @@ use super::World;
 use crate::simulation::node::SimNode;
 
 const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];
-/// The mean time between two changes.
+/// The mean time between two changes of a shield rule.
 pub(super) const MEAN_CHANGE_INTERVAL_MS: u64 = 1_500;
 /// How long the catalogs of a settled cluster may differ.
 const CONVERGENCE_TIMEOUT_MS: u64 = 15_000;
@@ -60,8 +60,8 @@ impl World {
         }
     }
 
-    /// Deletes the test's rules at a node. Then creates and deletes so many others that their tombstones displace the
-    /// first ones.
+    /// Deletes the test's shield rules at a node. Then creates and deletes so many other rules that the catalog drops
+    /// the tombstones of the test's rules.
     pub(in crate::simulation) fn churn_catalog(&mut self, host: usize) {
         self.add_to_trace(&("churn", host));
         PREFIXES.into_iter().for_each(|prefix| self.change_rule(host, prefix, None));

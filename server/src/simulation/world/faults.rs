@@ -47,7 +47,7 @@ pub(in crate::simulation) struct Faults {
     pub(super) has_cut: bool,
     /// Whether clients could write on both sides of a cut.
     pub(super) is_split: bool,
-    /// When each node executed each slot.
+    /// The time spans in which each node executed the commands of each slot.
     executed: BTreeMap<(u16, Identity), Vec<RangeInclusive<u64>>>,
 }
 

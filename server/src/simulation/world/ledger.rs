@@ -9,10 +9,10 @@ use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use super::{Guarantee, STEP_MS, World};
 use crate::simulation::{clients::hash_tag_of, node::SimNode};
 
-/// The database of these keys. The clients use database 0, which shares slot 0 with this one if it is whole.
+/// The database of the canary keys. The clients use database 0. If database 0 is whole, both have keys in slot 0.
 const DB: usize = 1;
 const KEYS: usize = 150;
-/// The mean time between two commands.
+/// The mean time between two commands that delete or overwrite a canary key.
 const MEAN_COMMAND_INTERVAL_MS: u64 = 80;
 
 /// The commands that create a key `K` with the value `old`, and that read it.
@@ -45,8 +45,8 @@ struct Key {
 }
 
 impl Key {
-    /// Whether the node still has the key's old value. A key with a deadline does not count, because the clocks of
-    /// nodes differ.
+    /// Whether the node still has the key's old value, without a TTL. After `PEXPIRE K 1` the old value may stay
+    /// visible for a while, because the nodes' clocks differ.
     fn has_old_value_at(&self, node: &SimNode) -> bool {
         let run = |line: &str| node.run_now(DB, &line.replace(" K", &format!(" {}", self.name)));
         run(self.read).as_bytes() == Some(b"old") && run("TTL K") == Value::Integer(-1)

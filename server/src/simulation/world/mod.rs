@@ -77,7 +77,7 @@ pub(super) struct Options {
     /// Whether the clients' database is whole. All keys are in slot 0 then.
     pub(super) is_whole: bool,
     pub(super) forget_after: Duration,
-    /// The cluster versions of the program with which nodes are started.
+    /// The lowest and the highest cluster version that newly started nodes support.
     pub(super) versions: (u16, u16),
 }
 
@@ -137,7 +137,7 @@ pub(super) struct Host {
     pub(super) frozen_until_ms: u64,
     /// Events for the node that it has not handled yet.
     inbox: Vec<NodeInput>,
-    /// How much its Unix clock is ahead, and since when. In ascending order of time.
+    /// The history of the host's clock skew, oldest first: from when on, and by how much its Unix clock is ahead.
     skews_ms: Vec<(u64, i64)>,
     pub(super) disk: MemoryDisk,
 }

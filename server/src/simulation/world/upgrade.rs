@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// Ends a node by a leave or a crash, and starts a program on its host.
+    /// Ends a node by a leave or a crash, and restarts it as a release that supports the cluster versions `program`.
     fn restart_with_program(&mut self, host: usize, program: (u16, u16)) {
         if self.nodes().any(|(_, node)| node.replication.stats.diverged.load(Relaxed) > 0) {
             self.fail("a replica has not understood an effect");

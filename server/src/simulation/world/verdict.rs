@@ -32,7 +32,7 @@ pub(super) struct InvariantState {
     firm: BTreeMap<(u16, u64), Identity>,
     /// The failovers that were recorded: slot, epoch and new owner.
     taken: BTreeSet<(u16, u64, Identity)>,
-    /// The slots without an executor, and since when.
+    /// The slots that no node serves at the moment, and since when.
     idle_since_ms: BTreeMap<u16, u64>,
     /// When each slot was last undisputed. A slot is disputed while two nodes serve it that both have a quorum and see
     /// each other.
@@ -108,7 +108,7 @@ impl World {
         self.set_clients_running(true);
     }
 
-    /// The node that executes the commands for a slot's hash tag.
+    /// The node that serves the keys whose hash tag maps to the slot `tagged`.
     fn owner_of_tag(&self, tagged: u16) -> &SimNode {
         self.owner(self.options.actual_slot_of_tag(tagged))
     }

@@ -28,12 +28,12 @@ const DICTIONARY_MEMORY_DIVISOR: u64 = 64;
 const FAMILIES_MAX: usize = 32;
 /// Only this many bytes of a key decide its family.
 const PREFIX_LEN_MAX: usize = 64;
-/// From this length on a string counts as long.
+/// Strings of at least this length use other dictionaries than shorter strings with the same key prefix.
 const LONG_STRING_LEN_MIN: usize = 4096;
 
 /// The maximum size of a training sample. It keeps a training run to about 10 ms.
 const TRAINING_SAMPLE_BYTES_MAX: usize = 768 * 1024;
-/// A smaller sample is not worth a dictionary.
+/// No dictionary is trained on a sample of fewer bytes than this.
 const TRAINING_SAMPLE_BYTES_MIN: usize = 96 * 1024;
 /// The maximum number of bytes that one string contributes to a sample.
 const SAMPLED_BYTES_PER_STRING_MAX: usize = 8 * 1024;
@@ -47,7 +47,7 @@ const IMPROVED_SIZE_PERCENT_MAX: usize = 92;
 /// A family is sampled for retraining when its compressed strings exceed their expected size by this many bytes in
 /// total.
 const EXCESS_BYTES_BEFORE_RETRAIN: usize = 128 * 1024;
-/// The shortest and the longest pause after a training.
+/// The shortest and the longest pause before a family's dictionary is trained again.
 const RETRAIN_BACKOFF_MS: Range<u64> = 250..32_000;
 /// A dictionary that no string uses is dropped once this time has passed since its family's last training.
 const UNUSED_DICTIONARY_TTL_MS: u64 = 2_000;
@@ -61,7 +61,8 @@ pub(super) struct FamilyId {
 }
 
 impl FamilyId {
-    /// The prefix is the words before the key's last colon, without those that contain a digit.
+    /// The family of a string of `len` bytes under `key`. The key's prefix consists of its colon-separated parts,
+    /// except the last part and any with a digit: `user:42:cart:items` has the prefix `user:cart`.
     pub(super) fn of(key: &[u8], len: usize) -> Self {
         let mut words = key[..key.len().min(PREFIX_LEN_MAX)].split(|&byte| byte == b':');
         words.next_back();
@@ -250,13 +251,14 @@ impl CompressionFamilies {
     }
 }
 
-/// A quick test, which spares the training for bytes that are random, encrypted or compressed already.
+/// Whether some of the pieces shrink without a dictionary. This quick test avoids training on data that is random,
+/// encrypted or already compressed.
 fn looks_compressible(pieces: &[&[u8]]) -> bool {
     let some = pieces.iter().step_by(HOLD_OUT_EVERY).copied().collect::<Vec<_>>().concat();
     zstd::bulk::compress(&some, 1).is_ok_and(|packed| packed.len() * 100 <= some.len() * IMPROVED_SIZE_PERCENT_MAX)
 }
 
-/// The plain bytes of those pieces that are worth compressing.
+/// The total uncompressed length of the pieces that `encoder` shrinks enough to be stored compressed.
 fn compressible_bytes<'a>(
     encoder: &Encoder,
     context: &mut Context,

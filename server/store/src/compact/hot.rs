@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 pub(crate) const READS_PER_REPORT: u64 = 8;
 /// The maximum number of queued reports. Further ones are dropped until the compactor takes the queue.
 const REPORTS_MAX: usize = 1024;
-/// A key is hot with this many reports in one window: from about 20 reads per second on.
+/// A key is hot, and gets decompressed, after this many sampled reads within `WINDOW_MS`: about 20 reads per second.
 const REPORTS_UNTIL_HOT: u8 = 3;
 const WINDOW_MS: u64 = 1_000;
 /// The read counts are reset before `WINDOW_MS` has passed if they would cover more than this many keys.
@@ -57,7 +57,7 @@ pub(super) struct HotKeys {
 }
 
 impl HotKeys {
-    /// Counts the new reports, and returns those of hot keys.
+    /// Drains the queue of sampled reads, and counts them by key. Returns the reads whose keys have just become hot.
     pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now_ms: u64) -> Vec<CompressedRead> {
         while let Some((hash, _, len)) = self.by_time.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms) {
             self.plain.remove(&hash);

@@ -59,8 +59,9 @@ const COMPRESSIBLE_LEN_MIN: usize = 128;
 
 /// Compaction divides the address space into this many interleaved stripes, and walks the store once for each.
 pub const ADDRESS_STRIPES: usize = 16;
-/// Stripes repeat every 2 MiB, so each is a fair sample of the entries. One is 128 KiB wide, which is several times the
-/// allocator's runs of pages for small blocks.
+/// A stripe, the part of the address space that one pass compacts, consists of ranges of 2^17 bytes (128 KiB). That is
+/// several times the allocator's runs of pages for small blocks. The ranges repeat every 2 MiB, so each stripe is a
+/// fair sample of the entries.
 const STRIPE_BITS: u32 = 17;
 /// The maximum number of buckets that one step examines.
 const STEP_BUCKETS: usize = 128;
@@ -73,7 +74,7 @@ const HOT_STRING_MEMORY_DIVISOR: u64 = 16;
 pub trait DefragHints {
     /// Whether moving the block helps to free its page.
     fn is_sparse(&self, block: *const u8) -> bool;
-    /// Makes the calling thread's next blocks fill the gaps of the heap that `block` is in.
+    /// Makes the calling thread allocate from the arena that holds `block`, so that new blocks fill that arena's gaps.
     fn allocate_beside(&self, block: *const u8);
 }
 
@@ -277,7 +278,7 @@ impl<'s> Compactor<'s> {
             .sum()
     }
 
-    /// Returns whether there was a FLUSHALL since the last call.
+    /// Discards the dictionaries if there was a FLUSHALL since the last call. Returns whether there was one.
     fn reset_if_flushed(&mut self) -> bool {
         let flushes = self.store.compaction.flushes.load(Relaxed);
         let has_flushed = std::mem::replace(&mut self.flushes, flushes) != flushes;

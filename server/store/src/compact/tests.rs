@@ -1,4 +1,4 @@
-//! The walk on a real store, in virtual time.
+//! Tests of compaction on a real store, in virtual time.
 
 use std::{borrow::Cow, cell::Cell};
 

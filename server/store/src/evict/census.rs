@@ -18,7 +18,8 @@ use crate::{
 
 /// The per-shard counts of evictable keys (the census) are reused for this long.
 const AGE_MAX_MS: u64 = 100;
-/// Evictable keys are recounted once a quarter of them may have been evicted, but not before this many uses of a count.
+/// The cached counts of evictable keys (the census) are renewed once a quarter of those keys may have been evicted. A
+/// census of few keys may still be used this many times.
 const USES_BEFORE_RECOUNT_MIN: usize = 32;
 /// The largest number of buckets that eviction examines while it holds a shard's lock once.
 pub(super) const BUCKETS_PER_LOCK_MAX: usize = 128;
@@ -63,7 +64,7 @@ impl Census {
         self.sums[shard] - shard.checked_sub(1).map_or(0, |lower| self.sums[lower])
     }
 
-    /// The shard of a random candidate.
+    /// Picks a random shard, weighted by its number of evictable keys.
     pub(super) fn weighted_random_shard(&self, rng: &mut fastrand::Rng) -> Option<usize> {
         let nth = rng.choice(0..self.candidate_count())?;
         Some(self.sums.partition_point(|&sum| sum <= nth))
@@ -183,7 +184,8 @@ impl Keyspace<'_> {
         victim.is_some()
     }
 
-    /// Searches a shard in steps, between which its lock is released. The shard is locked afterwards.
+    /// Searches a shard for an evictable key, and returns its database and location. Unlocks the shard between batches
+    /// of buckets, but returns with the shard locked.
     fn find_candidate(&mut self, shard: usize, candidates: Candidates<'_>) -> Option<(usize, Location)> {
         self.hold_shard(shard);
         for db in 0..self.shard(shard).db_count() {

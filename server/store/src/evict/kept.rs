@@ -50,13 +50,13 @@ pub struct KeptKeysMeter {
 }
 
 impl KeptKeysMeter {
-    /// The memory in bytes, as of each shard's last visit.
+    /// The memory of all kept keys in bytes, summed from the latest measurement of each shard.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.total.0
     }
 
-    /// The number of steps that visit every key.
+    /// About how many calls of `step` it takes to measure the whole store once.
     #[must_use]
     pub fn steps_per_round(&self) -> u64 {
         self.total.1.max(self.partial.1).max(SHARDS as u64)

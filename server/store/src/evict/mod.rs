@@ -57,7 +57,7 @@ use super::{
     object::Kind,
 };
 
-/// The command by which replicas learn of an eviction. A client's deletion is always a DEL.
+/// The command that replicates an eviction. A client's deletion is replicated as DEL, so replicas can tell them apart.
 pub const EVICTION_EFFECT: &[u8] = b"UNLINK";
 
 /// The number of independently locked parts of the eviction state.
@@ -73,7 +73,7 @@ const MOVED_TO_MAIN_PER_BATCH_MAX: usize = 256;
 /// The initial frequency of a new key that was evicted recently, according to the ghost queue.
 pub(crate) const FREQUENCY_GHOST_HIT: u8 = 1;
 
-/// The number of keys that the ghost remembers, relative to the number of entries.
+/// The number of evicted keys that S3-FIFO's ghost queue remembers, relative to the number of stored keys.
 pub(crate) const GHOST_RATIO: f64 = 0.9;
 
 /// Which keys may be evicted.
@@ -136,7 +136,7 @@ pub(crate) struct Evictor {
 }
 
 impl Evictor {
-    /// Whether new keys are recorded and accesses counted.
+    /// Whether eviction is on, so that new keys enter its queues and accesses are counted.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)
@@ -192,8 +192,8 @@ impl Evictor {
         self.domain_of(hash).queues.lock().ghost.put(hash, self.entries() / LOCK_DOMAINS);
     }
 
-    /// The eviction domain that holds a key's small queue and ghost queue. Neither the table nor the ghost uses these
-    /// bits of the hash.
+    /// The eviction domain that holds a key's small queue and ghost queue. It is chosen by bits of the hash that
+    /// neither the hash table nor the ghost queue uses.
     fn domain_of(&self, hash: u64) -> &EvictionDomain {
         &self.domains[(hash >> 24) as usize % LOCK_DOMAINS]
     }

@@ -24,13 +24,13 @@ impl Record {
         (self.0 >> (64 - SHARD_BITS)) as usize
     }
 
-    /// The hash, with its middle bits zero. Home bucket and tag are exact.
+    /// The key's hash with its middle bits zeroed. It still gives the same home bucket and tag as the full hash.
     pub(super) fn partial_hash(self) -> u64 {
         (self.0 << SHARD_BITS) >> (SHARD_BITS + TAG_BITS) << (64 - HIGH_BITS) | (self.0 & 0xff)
     }
 }
 
-/// A queue that consists of chunks.
+/// S3-FIFO's small queue: a FIFO of records, allocated in chunks.
 #[derive(Debug, Default)]
 pub(super) struct Ring {
     chunks: VecDeque<Vec<Record>>,

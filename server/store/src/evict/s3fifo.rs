@@ -21,7 +21,7 @@ const WALK_LEN_MAX: usize = 128;
 const SMALL_QUEUE_POPS_MAX: usize = 4096;
 /// The maximum number of steps that a clock hand takes without a victim, before eviction picks a new random shard.
 const CLOCK_HAND_STEPS_MAX: usize = 32;
-/// A shard is large if it has more than this many candidates, and this many times those of an average shard.
+/// A shard gets its own clock hand if it has more evictable keys than this, and this many times the average.
 const LARGE_SHARD_FACTOR: usize = 64;
 
 /// Whether the shard is so large that it is swept separately. The clock hand that many shards share would otherwise
@@ -31,7 +31,7 @@ fn is_large(census: &Census, shard: usize) -> bool {
 }
 
 impl Keyspace<'_> {
-    /// Evicts one key. Returns `false` if there is none to evict. Releases all shards, before and after.
+    /// Evicts one key. Returns `false` if there is none to evict. First unlocks all shards, and leaves none locked.
     pub fn evict_s3fifo(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         self.release();
         let evictor = &self.store().evictor;
@@ -51,7 +51,8 @@ impl Keyspace<'_> {
         (0..SMALL_QUEUE_POPS_MAX).take_while(|_| holds()).any(|_| self.evict_small(candidates, rng))
     }
 
-    /// Examines the oldest new key: promotes it, or evicts it and returns `true`.
+    /// Takes the oldest key from a small queue. Moves it to the main queue if it was used or may not be evicted, and
+    /// otherwise evicts it. Returns whether a key was evicted.
     fn evict_small(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let evictor = &self.store().evictor;
         let Some(record) = evictor.pop_small_queue(evictor.fuller_of_two_random_domains(rng.u64(..))) else {
@@ -121,8 +122,8 @@ impl Keyspace<'_> {
 }
 
 impl Shard {
-    /// Moves the shard's clock hand by one step, or up to a key to evict. After the last bucket it is at the start
-    /// again. `seen` counts the candidates that were spared.
+    /// Moves the shard's clock hand over the next few buckets, until it finds a key to evict. Returns that key's
+    /// database and location. The hand wraps after the last bucket. `seen` counts the candidates that were spared.
     fn move_hand(&mut self, candidates: Candidates<'_>, seen: &mut usize) -> Option<(usize, Location)> {
         let filter = CandidateFilter::new(self, candidates);
         for db in self.hand.db..self.db_count() {

@@ -21,13 +21,13 @@ pub enum Criterion {
     Rare(u32),
     /// The nearest deadline.
     Deadline,
-    /// None: the first key that is found.
+    /// No ranking: the first key that is found is evicted.
     Random,
 }
 
 impl Keyspace<'_> {
-    /// Evicts the worst of about `samples` keys. Returns `false` if there is none to evict. Releases all shards, before
-    /// and after.
+    /// Evicts the worst of about `samples` keys. Returns `false` if there is none to evict. First unlocks all shards,
+    /// and leaves none locked.
     pub fn evict_sampled(
         &mut self,
         candidates: Candidates<'_>,

@@ -171,7 +171,8 @@ impl<'s> Keyspace<'s> {
         Ok(())
     }
 
-    /// Deletes the key if its collection is empty, with a `del` event. Call it after [`Keyspace::notify_change`].
+    /// Deletes the key with a `del` event if its collection is empty, and returns whether it was empty. Call it after
+    /// [`Keyspace::notify_change`].
     pub fn remove_if_empty<T: CollectionType>(&mut self, key: &Key<'_>) -> bool {
         let is_empty = match self.peek(key).map(EntryRef::value) {
             Some(Value::Object(object)) => T::from_object(object).is_some_and(CollectionType::is_empty),

@@ -81,8 +81,8 @@ impl<'s> Keyspace<'s> {
         self.add_to_change_list(key, ChangeKind::Absent);
     }
 
-    /// Counts `count` changes, and adds the key to the change list. Does not notify watching, blocked or caching
-    /// clients, so it suits changes such as those of a stream's consumer groups.
+    /// Adds `count` to the keyspace's change counter, and the key to the change list. Does not notify watching, blocked
+    /// or caching clients, so it suits changes such as those of a stream's consumer groups.
     pub fn count_changes(&mut self, key: &Key<'_>, count: u64) {
         if count > 0 {
             self.counts.changes += count;

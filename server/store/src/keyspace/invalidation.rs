@@ -11,7 +11,7 @@ use crate::{
 /// The work of one step, in visited entries. It takes about 100 µs if none of them is in the CPU cache.
 const ENTRIES_PER_STEP: usize = 384;
 
-/// A deletion, and the visit of a shard, cost as much as this many visited entries.
+/// Deleting a key, or visiting a shard, counts as this many entries towards `ENTRIES_PER_STEP`.
 const DELETION_COST_IN_ENTRIES: usize = 12;
 
 /// The progress of one invalidation at one node.

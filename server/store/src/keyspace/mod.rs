@@ -78,9 +78,9 @@ impl Ttl {
 /// Which node decides that a key has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryRole {
-    /// This node: it deletes an expired key when a command accesses it.
+    /// This node decides: it deletes an expired key when a command accesses it.
     Owner,
-    /// The slot's owner: this node only hides an expired key, and deletes it when the owner's effect arrives.
+    /// The slot's owner decides. This node only hides an expired key, and deletes it when the owner's effect arrives.
     Replica,
 }
 
@@ -131,7 +131,7 @@ impl CommandContext {
 pub struct Options<'s> {
     /// How an access to a key is recorded for eviction.
     pub access_policy: AccessPolicy,
-    /// How long remote writes are remembered.
+    /// How long the replies of remote writes are kept for retries.
     pub retention: Retention,
     /// Whether large collections are freed in the background.
     pub frees_lazily: bool,
@@ -678,7 +678,7 @@ impl<'s> Keyspace<'s> {
         self.counts
     }
 
-    /// Takes the counts since the last call.
+    /// Returns the statistics counters, and resets them.
     pub fn take_counts(&mut self) -> KeyspaceCounts {
         let mut counts = std::mem::take(&mut self.counts);
         counts.hits += self.lookups.hits.take();

@@ -185,8 +185,8 @@ impl<'s> Keyspace<'s> {
             && self.peek_including_expired(key).is_some_and(|entry| is_late(entry) && !self.is_past_stale_period(entry))
     }
 
-    /// Records that a command such as EXISTS has reported the key, so that the GET that follows is not given nil to
-    /// trigger a reload. Returns whether that could happen: the value may be outdated, or is nearly due.
+    /// Records that a command such as EXISTS has reported the key as present, so that the next GET is not given nil to
+    /// trigger a reload. Returns whether a GET could otherwise get nil: the value may be outdated, or is nearly due.
     pub fn note_existence_shown(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
         let soon = self.key_state_at(key, &rule.options, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
@@ -268,7 +268,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Decides the reply to a read under `rule`, and grants a lease or queues the key for one. `fetch` is set if the
-    /// command is FETCH. Returns `None` if the normal reply applies, because the shard's loads are not fully tracked.
+    /// command is FETCH. Returns `None` if the shield cannot track all loads of the key; the normal reply then applies.
     fn read_under_rule(
         &mut self,
         rule: &Rule,
@@ -337,8 +337,8 @@ impl<'s> Keyspace<'s> {
         self.lookups.has_missed.take()
     }
 
-    /// Records a miss for which no lease was given, because the client may still load and store the value. `is_get`
-    /// means that the read was a GET in a transaction or a script.
+    /// Records a miss that granted no lease. The shield must know of it, because the client may load and store the
+    /// value anyway. `is_get` means that the read was a GET in a transaction or a script.
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         match self.load_record_or_insert(key, rule) {
@@ -348,13 +348,13 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// Counts a client that waits for another one's load, until the result is dropped.
+    /// Counts a client as waiting for another client's load of the key, until the returned guard is dropped.
     #[must_use]
     pub fn begin_wait_for_load(&self, key: &Key<'_>) -> Option<WaitGuard> {
         Some(self.rule_of_fetched(key)?.tally.begin_wait())
     }
 
-    /// Counts a client that has waited for another one's load, and gets the value.
+    /// Counts an avoided load in the rule's statistics: a client has waited, and gets the value that another loaded.
     pub fn count_avoided_load(&self, key: &Key<'_>) {
         if let Some(rule) = self.rule_of_fetched(key) {
             rule.tally.count_avoided_load();
@@ -406,7 +406,8 @@ impl<'s> Keyspace<'s> {
         let (times, now) = (rule.effective_times(), self.wrapping_now());
         self.shield.is_invalidating |= self.peek(key).is_some();
         let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
-        // With `LEASE auto`, also distrust a load that outlasted its lease: that time covers most loads, but not all.
+        // With `LEASE auto`, the value may be outdated even if it arrives after the lease has expired: the automatic
+        // lease time covers most loads, but not all.
         let is_outdated = rule.options.lease_ms.is_none()
             && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
         let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
@@ -638,7 +639,8 @@ impl<'s> Keyspace<'s> {
 }
 
 impl Store {
-    /// Treats all keys as just changed, for rules whose origin lags (`LAG`): a starting node knows no earlier changes.
+    /// Treats all keys as just changed, because a starting node does not know which ones really were. This matters for
+    /// rules with `LAG`, whose origin may still return the old value after a change.
     pub fn note_unknown_changes(&self, now_ms: u64) {
         (0..crate::DATABASES).for_each(|db| self.invalidated.add(db, b"", now_ms));
     }

@@ -38,7 +38,7 @@ pub struct Snapshot<'s> {
     is_inside_value: bool,
     /// The number of keys in each database, expired ones included.
     pub sizes: [usize; DATABASES],
-    /// Whether a hash has fields with deadlines.
+    /// Whether any hash has fields with deadlines.
     pub has_field_deadlines: bool,
 }
 

@@ -13,8 +13,8 @@ const NO_DEADLINE: i64 = -1;
 /// The maximum length of a 32-bit integer in decimal, with its sign.
 const INT_TEXT_LEN_MAX: usize = 11;
 
-/// Appends the type, the key if there is one, and the value. Returns the version of the format that a reader must support, or `None` for a hash without
-/// live fields.
+/// Appends the type, the key if there is one, and the value. Returns the RDB version that a reader must support, or
+/// `None` for a hash whose fields have all expired.
 pub(super) fn value(
     out: &mut Vec<u8>,
     key: Option<&[u8]>,

@@ -16,7 +16,7 @@ use crate::{
     util::crc64,
 };
 
-/// The first bytes of records that are not keys.
+/// Opcodes: the first byte of each kind of record that is not a key.
 pub(super) mod opcode {
     pub(super) const SLOT_INFO: u8 = 244;
     pub(in crate::rdb) const LIBRARY: u8 = 245;

@@ -20,7 +20,7 @@ pub(super) struct Input<'a> {
     at: usize,
     end: usize,
     stream: Option<StreamSource<'a>>,
-    /// How many more bytes may be decompressed. `None`: a string was refused for this limit.
+    /// How many more bytes decompression may produce. `None`: a string has exceeded the limit, and was refused.
     pub(super) expansion_left: Option<usize>,
 }
 

@@ -110,7 +110,8 @@ fn decode_entry<'a>(reader: &mut Reader<'a>, first: u8) -> Result<(Item<'a>, usi
 /// Reads the length that follows each listpack entry (seven bits per byte), and checks that it equals `len`.
 fn skip_back_length(reader: &mut Reader<'_>, len: usize) -> Result<(), Malformed> {
     let first = reader.read_byte()?;
-    // The greatest length of each width has one more byte, a leading zero. Valkey 9.1 leaves that out.
+    // Redis writes the boundary lengths (16,383, 2,097,151, …) with an extra leading zero byte, and Valkey 9.1 without
+    // it. Accept both.
     let is_short = first != 0 && len > 128 && back_length_width(len - 1) < back_length_width(len);
     let rest = reader.read_bytes(back_length_width(len) - 1 - usize::from(is_short))?;
     let value = rest.iter().fold(usize::from(first & 0x7f), |sum, byte| sum << 7 | usize::from(byte & 0x7f));

@@ -213,7 +213,8 @@ pub struct RestoreChecks {
 }
 
 impl RestoreChecks {
-    /// All checks. The limit is what a client may send at once, and a payload beyond it counts as malformed.
+    /// Enables all checks. A payload that decompresses to more than 512 MiB, the most that a client may send at once,
+    /// counts as malformed.
     pub const ALL: Self = Self { version: true, checksum: true, expanded_len_max: 512 * 1024 * 1024 };
 }
 

@@ -25,8 +25,9 @@ use crate::{
 
 /// A shard's change list may always hold this many changes, whatever the memory limit.
 const CHANGE_LIST_CAPACITY_MIN: usize = 16;
-/// The maximum length of a shard's change list. One write may have to scan the whole list, with the shard locked. After
-/// an overflow, a single busy slot still has as many changes as another node is ever sent.
+/// The maximum length of a shard's change list. It is limited because a write may scan the whole list under the shard's
+/// lock. A full list drops its older half, which still leaves the `SENT_CHANGES_MAX` changes that another node can be
+/// sent.
 const CHANGE_LIST_CAPACITY_MAX: usize = 2 * SENT_CHANGES_MAX;
 
 /// The safety margin when two nodes have changed the same key during a partition. This node keeps its value only if it
@@ -137,7 +138,7 @@ impl Shard {
         self.slots.as_deref().map_or(0, |slots| slots.changes.as_ptr_range().end.addr())
     }
 
-    /// Appends a change to the change list. Several reports of one change become one entry.
+    /// Appends a change to the change list. Merges it into the last entry if both describe the same write to a key.
     #[inline]
     pub(crate) fn add_to_change_list(&mut self, change: ChangeEntry, limits: &SharedChangeListState) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
@@ -233,7 +234,7 @@ impl Shard {
         self.changes_of(slot, limits, SENT_CHANGES_MAX, Kind::outdates_earlier_value, limits.now_ms())
     }
 
-    /// One bit for each database that is whole.
+    /// A bit mask of the whole (single-slot) databases.
     fn whole_database_mask(&self) -> u16 {
         (0..DATABASES).filter(|db| self.database(*db).whole_slot().is_some()).fold(0, |bits, db| bits | 1 << db)
     }
@@ -392,7 +393,7 @@ impl SlotControl<'_> {
         self.confirmed_seq().store(seq, Relaxed);
     }
 
-    /// Empties the slot's list, because its data is replaced.
+    /// Empties the slot's change list. Call it when the slot's data is replaced.
     pub(super) fn forget_changes(&mut self) {
         let slot = self.slot;
         self.slots().changes.retain(|change| change.slot != slot);
@@ -479,7 +480,8 @@ impl SlotControl<'_> {
         // report them as deletions that followed the overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         let missing = theirs.changes_missing_from(&mine).filter(counts).map(|change| (change, seq));
-        // Also take back common changes that this node has dropped with its data. A third node may lack them.
+        // Also re-add the changes from before the two nodes diverged, if this node's list has lost them. A third node
+        // may still lack them.
         let forgotten_until = mine.fork_seq(theirs).min(Some(mine.complete_from));
         let forgotten =
             theirs.changes.iter().map(|change| (change, change.seq)).filter(|(_, seq)| Some(*seq) <= forgotten_until);
@@ -550,7 +552,7 @@ mod tests {
     fn latest_change_of_each_key_stays_in_its_order() {
         let mut rng = fastrand::Rng::with_seed(1);
         for len in 0..200 {
-            // Many of these hashes begin at the same place.
+            // Many of these hashes have the same low bits, so they collide in the table of `dedup_changes`.
             let random = |seq| ChangeEntry {
                 hash: rng.u64(..9) << rng.u8(..12),
                 seq,

@@ -16,8 +16,8 @@ use crate::{
 /// The digest of a whole (single-slot) database covers a sample of about this many keys.
 const KEYS_PER_DIGEST: usize = 512;
 const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
-/// The digest of a spread database reads the shard's whole table. Tables beyond this length come from a hash tag with
-/// very many keys, or from more than 130 million keys on one node.
+/// A slot gets no digest if a spread database has more keys than this in its shard, because the digest reads them all
+/// under the lock. That takes a hash tag with very many keys, or more than 130 million keys on one node.
 const DIGEST_TABLE_LEN_MAX: usize = 128 * 1024;
 
 /// Keys that were removed from a shard. They are freed after the lock is released.

@@ -286,7 +286,8 @@ pub(super) fn put_value(
     put_entry(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
 }
 
-/// Bits of [`KeyRecord::access`] that give the collection's encoding on the owner: hashtable or skiplist, or listpack.
+/// Set in [`KeyRecord::access`] if the collection is a hashtable or skiplist on the owner. `PACKED_ENCODING_BIT` is set
+/// for a listpack.
 const TABLE_ENCODING_BIT: u32 = 1 << 31;
 const PACKED_ENCODING_BIT: u32 = 1 << 30;
 

@@ -87,7 +87,7 @@ impl SlotControl<'_> {
         Ok(())
     }
 
-    /// Marks the initial copy as complete, so that this node becomes a full replica of the slot.
+    /// Marks the initial copy as complete, so that this node becomes an in-sync replica of the slot.
     pub fn on_fill_end(&mut self, at: SlotPosition) -> Result<(), Refusal> {
         let state = self.state();
         if state.role != Role::Filling || state.at.epoch != at.epoch {
@@ -151,8 +151,8 @@ impl SlotControl<'_> {
         (at, true)
     }
 
-    /// Stops replicating the slot if the replica belongs to `epoch`. A replica that is in the slot table stops only if
-    /// `listed` is set. Returns whether it stopped.
+    /// Stops replicating the slot if this node's data is at `epoch`. If the slot table lists this node as a replica,
+    /// stops only if `listed` is set. Returns whether it stopped.
     pub fn stop_replicating_epoch(&mut self, epoch: u64, listed: bool) -> bool {
         let state = self.state();
         state.at.epoch == epoch && (listed || !state.is_listed) && self.stop_replicating(false).1

@@ -67,7 +67,7 @@ impl PendingEffects {
         slots
     }
 
-    /// The effects of one slot. They must be sorted by slot.
+    /// The effects of one slot. Call `sort_by_slot` first.
     #[inline]
     pub(crate) fn of_slot(&self, slot: u16) -> &[PendingEffect] {
         let rest = &self.items[self.items.partition_point(|item| item.slot < slot)..];

@@ -81,8 +81,8 @@ impl DeferredKeys {
 }
 
 impl Shard {
-    /// Sends the next piece of a large collection to a new replica. Returns its bytes, or `None` if the stream
-    /// overflowed.
+    /// Sends the next piece of a large collection to a new replica. Returns the number of bytes sent, or `None` if the
+    /// stream overflowed.
     pub(super) fn send_piece(
         &self,
         slot: u16,

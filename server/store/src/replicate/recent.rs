@@ -18,8 +18,9 @@ const REPLY_BYTES_PER_SHARD_MAX: usize = 128 * 1024;
 /// The slot number that marks a remembered write as invalid.
 const NO_SLOT: u16 = u16::MAX;
 
-/// In a slot's copy, an id with this origin is no write: its number is the age in ms of the newest write that the owner
-/// has removed. Version 0.1 rejects unknown records, but stores this one as a write that is never retried.
+/// An id with this origin is a marker for a new replica, not a write. Its number is the age in ms of the newest write
+/// that the owner has forgotten. The marker looks like a write because version 0.1 rejects unknown record types; that
+/// version just stores it.
 const FORGOTTEN_ORIGIN: u64 = u64::MAX;
 
 /// Whether the earlier attempt of a retried write was executed.
@@ -161,7 +162,7 @@ impl RecentWrites {
         }
     }
 
-    /// Stores a record of another node's [`RecentWrites::export_slot`].
+    /// Stores a write or marker that another node's [`RecentWrites::export_slot`] has produced.
     pub(crate) fn import(&mut self, slot: u16, retention: Retention, write: &WriteWithReply<'_>) {
         if write.id.origin != FORGOTTEN_ORIGIN {
             return self.put(slot, retention, write);
@@ -170,7 +171,8 @@ impl RecentWrites {
         self.forgotten_before_ms = self.forgotten_before_ms.max(removed_ms + 1);
     }
 
-    /// Calls `visit` with the records for a new replica: up to when writes were removed, then each write of the slot.
+    /// Calls `visit` with each remembered write of the slot, for a new replica. If writes were forgotten, a marker with
+    /// the age of the newest of them comes first (see `FORGOTTEN_ORIGIN`).
     pub(crate) fn export_slot(&self, slot: u16, now_boot_ms: u64, mut visit: impl FnMut(&WriteWithReply<'_>)) {
         if let Some(removed_ms) = self.forgotten_before_ms.checked_sub(1) {
             let id = WriteId { origin: FORGOTTEN_ORIGIN, number: now_boot_ms.saturating_sub(removed_ms) };

@@ -120,7 +120,8 @@ fn family_prefix(key: &[u8]) -> &str {
     &head[..len]
 }
 
-/// The length of the name in a word such as `item17`, `user_17` or `task-meta-5f0c…`. 0: it is only an id.
+/// The length of the name before the id in a key segment such as `item17`, `user_17` or `task-meta-5f0c…`. Returns 0 if
+/// the whole segment is an id.
 fn stem_len(word: &[u8]) -> usize {
     let (stem, rest) = word.split_at(word.iter().position(u8::is_ascii_digit).unwrap_or(0));
     let len = match stem.iter().rposition(|byte| matches!(byte, b'-' | b'_')) {

@@ -33,7 +33,7 @@ const LIMITED_MINIATURES: MiniatureMask = ALL_MINIATURES & !(1 << UNLIMITED_SIZE
 /// At most one record in this many may belong to a key that the real cache holds. The rest are for keys that only the
 /// larger simulated caches hold.
 const RECORDS_PER_STORED_KEY: usize = 5;
-/// The maximum number of records to examine when a new key needs one to replace.
+/// The most records that are examined to find one that can be reused for a new key.
 const VICTIM_SEARCH_LEN_MAX: usize = 256;
 /// Longer TTLs are capped to this (12 days), because the simulation's 32-bit times wrap.
 const TTL_MS_MAX: u64 = 1 << 30;
@@ -41,7 +41,7 @@ const TTL_MS_MAX: u64 = 1 << 30;
 /// How the simulated caches evict. Redis's policies are approximated: LFU by S3-FIFO, and LRU by a clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Whether new keys are evicted first.
+    /// Whether new keys enter S3-FIFO's small queue, from which they are evicted first.
     pub has_small_queue: bool,
     /// The cap of a key's access counter, 0 to 3: the number of clock rounds that it can survive without another
     /// access.
@@ -125,7 +125,7 @@ struct SampledKeyRecord {
     was_read: bool,
     /// Whether the key was used since the search for a free record last came by.
     is_recent: bool,
-    /// The number of scans of the real cache (censuses) since the key was last seen there.
+    /// The number of scans of the real cache since the key was last seen there.
     missed_censuses: u8,
 }
 
@@ -312,7 +312,7 @@ impl Miniatures {
     }
 }
 
-/// The events of the real cache.
+/// Applies the real cache's reads, writes and deletions to the simulated caches.
 impl Miniatures {
     /// Simulates a read of the key. `found` is set if the real cache hit. Returns the simulated caches that missed.
     #[inline]
@@ -493,8 +493,8 @@ impl Miniatures {
         !self.policy.is_volatile_only || self.records[at].ttl_ms != 0
     }
 
-    /// Moves a key to the main queue, unless it cannot be evicted. With a small queue its position is random, like its
-    /// distance from the clock hand in the real table. Otherwise it goes to the end.
+    /// Moves a key to the main queue, unless it cannot be evicted. Under S3-FIFO it gets a random position, because its
+    /// distance from the clock hand in the real table is random too. Otherwise it goes to the end.
     fn promote(&mut self, at: usize, size: usize) {
         let is_evictable = self.is_evictable(at);
         let (record, main, bit) = (&mut self.records[at], &mut self.sizes[size].main, 1 << size);

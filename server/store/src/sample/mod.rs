@@ -141,7 +141,7 @@ impl Sampler {
         f64::from(u32::MAX) / f64::from(self.threshold.load(Relaxed))
     }
 
-    /// Adapts the samples to the node and its traffic.
+    /// Adapts the sampling rates and the simulated caches to the node's settings and traffic.
     pub fn tick(&self, conditions: &SamplerInputs) {
         let state = &mut *self.state.lock();
         let (events, reads) = (std::mem::take(&mut state.events), std::mem::take(&mut state.reads));
@@ -210,7 +210,7 @@ impl Sampler {
         self.state.lock().hot.report()
     }
 
-    /// Adds reads that the node served without its store to the hot-key counts.
+    /// Adds `reads` to a key's hot-key count. It is for reads that bypass this store, such as merged remote reads.
     pub fn count_hot_key_reads(&self, db: usize, key: &Key<'_>, reads: u64) {
         if let Some(mut state) = self.state.try_lock() {
             state.hot.count_reads(KeyId::new(key.hash, db), key.bytes, reads);
@@ -252,7 +252,7 @@ impl SamplerState {
 fn size_and_deadline(entry: EntryRef<'_>) -> SizeAndDeadline {
     /// The hash table's overhead per entry.
     const TABLE_OVERHEAD_BYTES: usize = 12;
-    /// Measuring a collection with more elements would take too long.
+    /// The size of a collection with more elements than this is estimated, because measuring it would take too long.
     const MEASURED_LEN_MAX: usize = 4096;
     const ESTIMATED_ELEMENT_BYTES: usize = 64;
     let bytes = match entry.stored_representation() {

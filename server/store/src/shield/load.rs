@@ -9,8 +9,8 @@
 //! ```
 //! A SET does not say whether it comes from a client that loads or from one that has changed the origin. So the store
 //! looks at its own replies. It has a load to wait for once it has returned nil, and the first SET afterwards ends that
-//! load. Any other SET counts as a change. A value is in doubt if a load that began before the last change, or
-//! within `LAG` after it, may still have been under way.
+//! load. Any other SET is taken as a sign that the origin has changed. A value is in doubt if a load that began before
+//! the last change, or within `LAG` after it, may still have been under way.
 //!
 //! All functions are transitions of this state. They get the time as an argument.
 
@@ -49,7 +49,7 @@ impl WrappingTime {
         (self != Self::NEVER).then(|| now.0.wrapping_sub(self.0).cast_signed().max(0).cast_unsigned())
     }
 
-    /// The part of `window_ms` after this moment that is still left.
+    /// The time left at `now` of a window of `window_ms` that begins at this moment. 0 for `NEVER`.
     pub(super) fn left_ms(self, window_ms: u32, now: Self) -> u32 {
         self.age_ms(now).map_or(0, |age_ms| window_ms.saturating_sub(age_ms))
     }
@@ -59,7 +59,7 @@ impl WrappingTime {
         earlier.age_ms(self).unwrap_or(0)
     }
 
-    /// Whether `now` is less than `window_ms` later.
+    /// Whether `now` is less than `window_ms` after this moment. `false` for `NEVER`.
     pub(super) fn is_within(self, window_ms: u32, now: Self) -> bool {
         self.left_ms(window_ms, now) > 0
     }
@@ -92,7 +92,7 @@ bitflags! {
         const TOKEN = 1 << 1;
         /// Another connection than the holder's has asked for the key during the lease.
         const CONTENDED = 1 << 2;
-        /// The holder of the lease has asked a second time.
+        /// The lease holder has read the key a second time, and got nil again.
         const ASKED_TWICE = 1 << 3;
         /// A SET has arrived since the last nil reply. So a further SET is not taken for the result of that miss's
         /// load.
@@ -123,7 +123,8 @@ pub struct LoadRecord {
     holder: u32,
     /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
     version: u32,
-    /// The time from the first to the latest of consecutive leases, if the earlier ones expired without a value (ms).
+    /// After leases have expired in a row without a value: the time from the first of them to the latest lease (ms).
+    /// Otherwise 0.
     fruitless_ms: u16,
     /// When the lease holder's own repeated read stops waiting, in ms after `leased_at`. 0: it has not waited.
     probe_ends_ms: u16,
@@ -147,7 +148,7 @@ impl Token {
     }
 }
 
-/// The state in which a read has found a protected key.
+/// The state in which a read has found a shielded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
     /// The key is missing.
@@ -293,8 +294,9 @@ impl LoadRecord {
     }
 
     /// Whether this is the lease holder's second read, which gets nil again because some libraries (Spring) read twice
-    /// before they load. On a shared connection that nil causes a duplicate load. So returns `false` if the value may
-    /// be outdated, or if the previous lease expired without a value: the origin may be down.
+    /// before they load. On a shared connection the second read may be another caller's, so that the nil causes a
+    /// duplicate load. That risk is not taken (`false`) if the value may be outdated, or if the previous lease expired
+    /// without a value: the origin may be down.
     fn is_holders_second_read(&self, found: KeyState, reader: Reader) -> bool {
         self.is_held_by(reader)
             && !self.marks.intersects(LoadFlags::ASKED_TWICE | LoadFlags::TOKEN)
@@ -312,8 +314,9 @@ impl LoadRecord {
     }
 
     /// Returns how long a missing key is worth waiting for (ms), and records whether other connections want the key.
-    /// FETCH waits until the lease expires. A plain client never reports that the origin has no value. So plain reads
-    /// wait until `WAIT` after the lease was granted at most, and not at all after a lease that brought no value.
+    /// FETCH waits until the lease expires. A plain (GET) client never reports that the origin has no value, so a SET
+    /// may never come. Plain reads therefore stop waiting at most `WAIT` after the lease was granted, and do not wait
+    /// at all after a lease that brought no value.
     fn useful_wait_ms(&mut self, reader: Reader, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
             // No lease is running, so the client is queued under the rule's `LOADS` limit.
@@ -367,7 +370,8 @@ impl LoadRecord {
         Some(lease)
     }
 
-    /// Records the nil of a GET, after which the client may load the key and SET it. `until` is the end of its wait.
+    /// Records the nil of a GET, after which the client may load the key and SET it. `until` is when the client gets
+    /// the nil: now, or at the end of its wait.
     pub fn note_nil_reply(&mut self, until: WrappingTime, now: WrappingTime) {
         self.note_miss(until, now);
         self.marks |= LoadFlags::WANTS_STRING;
@@ -396,16 +400,17 @@ impl LoadRecord {
         self.invalidate_tokens();
     }
 
-    /// Invalidates all tokens issued so far, and an absence that was reported with one of them.
+    /// Invalidates all tokens issued so far. Also forgets a client's report that the origin has no value.
     pub fn invalidate_tokens(&mut self) {
         self.marks -= LoadFlags::ABSENT;
         self.version = self.version.wrapping_add(1);
     }
 
-    /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load counts as a change,
-    /// unless it stores the value that the key already has (`is_same`).
+    /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load is taken as an update of
+    /// the origin, which puts running loads in doubt, unless the key already has that value (`is_same`).
     pub fn record_set(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
-        // Cap the times of nil replies that were expected later: waiting clients now get this value, and will not load.
+        // For blocked clients, these times lie in the future, at the end of their wait. Move them back to now: those
+        // clients get this value instead of nil, and will not load.
         self.nil_at = self.nil_at.earlier_of(now);
         self.outdated_nil_at = self.outdated_nil_at.earlier_of(now);
         let load_ms = match self.lease() {
@@ -446,9 +451,9 @@ impl LoadRecord {
         if self.change_visible_at.is_after(now) { self.change_visible_at.since_ms(now) } else { 0 }
     }
 
-    /// Records a write of a hash, and ends the lease. A load may take several writes, so a second write does not count
-    /// as a change. The hash may be outdated only if it was deleted during a load, or a load began within `LAG` after a
-    /// change.
+    /// Records a write of a hash, and ends the lease. A load may take several writes, so a second write is not taken as
+    /// an update of the origin. The hash may be outdated only if it was deleted during a load, or a load began within
+    /// `LAG` after a change.
     pub fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         let is_first = !self.marks.contains(LoadFlags::SET_SINCE_NIL) && self.leased_at.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.marks.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;
@@ -477,7 +482,7 @@ impl LoadRecord {
         token.version() == self.version && !token.leased_at().is_after(self.leased_at)
     }
 
-    /// Records until when the origin has no value for the key.
+    /// Records that the origin has no value for the key, and caches this absence until `until`.
     pub fn note_absent_at_origin(&mut self, until: WrappingTime) {
         self.marks |= LoadFlags::ABSENT;
         self.holder = until.0;

@@ -58,7 +58,7 @@ impl InvalidatedPrefixes {
         load
     }
 
-    /// Records a change of the key if an invalidation has covered it since the last call.
+    /// Marks the key as changed in `load` if an INVALIDATE that the record has not seen yet covers the key.
     pub(crate) fn apply_missed_invalidations(&self, load: &mut LoadRecord, db: usize, key: &[u8], times: RuleTimes) {
         if load.invalidation == self.last.load(Ordering::Acquire) {
             return;

@@ -146,7 +146,8 @@ impl LoadRecords {
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))
     }
 
-    /// Records that another node has served some keys, so that loads and writes are untracked. Invalidates all tokens.
+    /// Records that another node has served some of the shard's keys, so this node may have missed loads and writes.
+    /// Invalidates all tokens.
     pub fn note_untracked_activity(&mut self, now: WrappingTime) {
         (self.untracked_at, self.unlisted_change) = (Some(now), Some(now));
         self.by_key.values_mut().for_each(LoadRecord::invalidate_tokens);

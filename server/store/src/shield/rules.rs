@@ -59,8 +59,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The shortest TTL that gets an early refresh: 5 × `EARLY`, minus what jitter may have taken off. A key with a
-    /// shorter TTL would be loaded 1.3 times as often as without a rule.
+    /// The shortest TTL that gets an early refresh: 5 × `EARLY`, minus what jitter may have taken off. With a shorter
+    /// TTL, early refreshes would make the key's loads more than 1.25 times as frequent.
     #[must_use]
     pub fn early_refresh_ttl_ms_min(&self) -> u64 {
         u64::from(self.early_ms) * 5 * u64::from(100 - self.jitter_percent.min(100)) / 100

@@ -145,7 +145,7 @@ impl RuleStats {
         self.in_doubt.fetch_add(1, Relaxed);
     }
 
-    /// Counts a nil without a lease.
+    /// Counts a nil reply to a client that got no lease: a load that the shield could not prevent.
     pub(crate) fn count_nil_without_lease(&self) {
         self.unleased.fetch_add(1, Relaxed);
     }
@@ -276,7 +276,7 @@ const HISTOGRAM_BUCKETS: usize = (33 - SUB_BUCKET_BITS as usize) << SUB_BUCKET_B
 /// When there are this many samples, all counts are halved, so that recent loads outweigh old ones.
 const SAMPLES_MAX: u32 = 1024;
 
-/// With few loads, the counts are halved after this time.
+/// The histogram's counts are also halved after this time, so that old load times fade even if loads are rare.
 const HALF_LIFE_MS: u32 = 3_600_000;
 
 /// A histogram of recent load times. The width of a bucket is at most a quarter of its values.

@@ -78,7 +78,7 @@ impl SizeClass {
 impl BucketArray {
     /// An empty table. `stagger` may be any number. It varies the load factor at which tables grow.
     pub(crate) fn new(seed: u64, stagger: u32) -> Self {
-        // From 14 to 15 sixteenths, and different for each shard.
+        // The maximum load factor is between 14/16 and 15/16. It differs by shard, so tables do not all grow at once.
         let load_max = (LOAD_FACTOR_SCALE / 16 * 14 + stagger as usize % (LOAD_FACTOR_SCALE / 16)) as u32;
         Self::with_size(SizeClass(0), seed, load_max)
     }
@@ -233,7 +233,7 @@ impl BucketArray {
 
     /// Grows by one size class if the home bucket of `hash` is crowded.
     pub(super) fn grow_if_crowded(&mut self, hash: u64) {
-        /// Keys with equal hashes stay crowded at any size, so the growth needs a limit.
+        /// Growth stops at this much capacity per entry, because keys with equal hashes stay crowded at any size.
         const ROOM_PER_ENTRY_MAX: usize = 4096;
         let home = &self.buckets[home_bucket_index(hash, self.buckets.len())];
         if home.is_crowded() && self.len_max < self.len * ROOM_PER_ENTRY_MAX {
@@ -281,9 +281,9 @@ impl BucketArray {
     #[cold]
     fn has_dense_end(&self) -> bool {
         const END_BUCKETS: usize = 64;
-        /// An end may have this many more entries by chance, however low the average is.
+        /// The first or last buckets may hold this many extra entries by chance, however low the average is.
         const CHANCE_ENTRIES: usize = 20;
-        // Shrinking leaves room for a quarter more than the average.
+        // Tolerate a quarter more entries than the average, because a shrunken array has that much spare room.
         let len_max = self.len * END_BUCKETS / self.buckets.len() * 5 / 4 + CHANCE_ENTRIES;
         let mut ends = self.buckets.rchunks(END_BUCKETS).take(1).chain(self.buckets.chunks(END_BUCKETS).take(1));
         ends.any(|end| end.iter().map(|bucket| bucket.occupied().count()).sum::<usize>() > len_max)
@@ -380,7 +380,8 @@ impl BucketArray {
         } else if self.replaced.is_empty() {
             self.replaced = old;
         } else {
-            // A second resize: `replaced` already holds the array that prefetching threads know, so this one can go.
+            // A second resize since the last publication. Prefetching threads know only the array in `replaced`, so
+            // `old` can be freed.
             free_after_epoch(old);
         }
     }

@@ -21,7 +21,7 @@ const PART_BITS: u32 = 12;
 const PARTS: usize = 1 << PART_BITS;
 /// A whole database's table is divided into parts when it exceeds this many entries.
 const UNDIVIDED_LEN_MAX: usize = 2048;
-/// With fewer entries the parts become one array again.
+/// A divided table with fewer entries than this becomes one array again.
 const DIVIDED_LEN_MIN: usize = 512;
 
 /// An empty placeholder for bucket indexes beyond the end of a part that is smaller than the largest one.

@@ -19,7 +19,8 @@ use crate::size_class::round_up;
 pub(crate) const TRAILER_LEN: usize = 3;
 /// The longest flat form of an empty collection: an integer set's width byte, the maximum padding, and the trailer.
 pub(crate) const EMPTY_FORM_LEN_MAX: usize = 1 + u8::MAX as usize + TRAILER_LEN;
-/// A collection with more bytes of elements has a block of its own, because copying it would slow its commands.
+/// A collection whose elements take more bytes than this gets an allocation of its own. Each command copies a flat
+/// collection, which would be slow for a large one.
 const FLAT_ELEMENT_BYTES_MAX: usize = 256;
 /// A hash with more bytes than this is not stored flat. The limit covers a session with a value of 1 KB.
 pub(crate) const FLAT_HASH_BYTES_MAX: usize = 1280;
@@ -148,7 +149,7 @@ impl Buffer {
         if self.is_thread_spare() { self.len() } else { self.capacity() }
     }
 
-    /// Whether `used` bytes are less than a quarter of a buffer that is worth shrinking.
+    /// Whether the buffer is worth shrinking: it is large, not the thread's spare, and less than a quarter is `used`.
     #[inline]
     pub(super) fn is_sparse(&self, used: usize) -> bool {
         !self.is_thread_spare() && self.capacity() > SHRINKABLE_CAPACITY_MIN && used < self.capacity() / 4

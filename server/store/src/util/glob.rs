@@ -9,7 +9,8 @@
 /// everything before it has already matched as early as possible.
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     let (mut at, mut position) = (0, 0);
-    // Where to continue in the pattern and in the text if the present attempt fails: the last star takes one byte more.
+    // The positions in the pattern and in the text just after the last `*`. After a mismatch, that `*` consumes one
+    // more byte, and matching resumes from there.
     let mut retry: Option<(usize, usize)> = None;
     loop {
         if pattern.get(at) == Some(&b'*') {

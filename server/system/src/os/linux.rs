@@ -33,8 +33,8 @@ pub fn allow_huge_pages(are_allowed: bool) -> bool {
     disable_transparent_huge_pages(!are_allowed).is_ok()
 }
 
-/// Lowers the calling thread's priority. The thread still gets a third of a normal CPU share, because it may hold a
-/// lock.
+/// Lowers the calling thread's priority, but only to a third of a normal CPU share. A starved thread could hold a lock
+/// that other threads wait for.
 pub fn lower_thread_priority() {
     // On Linux, `nice` affects only the calling thread. A failure is harmless.
     let _ = rustix::process::nice(5);

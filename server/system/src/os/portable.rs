@@ -11,14 +11,14 @@ use socket2::Socket;
 /// A clock that cannot be set. On macOS it also counts while the machine sleeps.
 pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
-/// Sends without waiting. Rust's programs ignore SIGPIPE.
+/// Flags for a `send` that does not block. `NOSIGNAL` is not needed, because Rust programs ignore SIGPIPE.
 pub const NONBLOCKING_SEND_FLAGS: SendFlags = SendFlags::DONTWAIT;
 
 /// The options of jemalloc, without huge pages and without a background thread.
 pub const ALLOCATOR_OPTIONS: &CStr =
     c"dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:false,narenas:4,cache_oblivious:false,oversize_threshold:0";
 
-/// Does nothing: on other systems a priority belongs to the whole process.
+/// Does nothing: outside Linux, `nice` would lower the priority of the whole process.
 pub fn lower_thread_priority() {}
 
 /// Returns `false`: the system decides about huge pages.

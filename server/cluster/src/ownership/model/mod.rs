@@ -249,7 +249,7 @@ fn properties_hold_for_three_nodes() {
     check_all_configurations(3, 2, ExplorationBudget(1, 1, 1));
 }
 
-/// The beginning of the search within larger bounds: the second fault comes while the first is being handled.
+/// Explores only the first steps of runs with two faults, in which the second comes while the first is being handled.
 #[test]
 fn properties_hold_just_after_two_faults_among_three_nodes() {
     for policy in [Available, Majority] {

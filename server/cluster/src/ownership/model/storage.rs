@@ -40,7 +40,7 @@ pub(super) enum Record {
         value: Option<Value>,
         has_old: Option<bool>,
     },
-    /// The owner's changes that make earlier values wrong.
+    /// The owner's overwrites and deletions, which make older values on other nodes stale.
     Changes {
         epoch: u64,
         changes: Vec<Change>,

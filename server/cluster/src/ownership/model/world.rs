@@ -78,7 +78,7 @@ pub(super) struct Write {
     pub(super) is_excused: bool,
 }
 
-/// Something that happens without a fault.
+/// A state transition of the model that is neither a fault nor a client's write, such as the delivery of a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Move {
     Event(usize),
@@ -189,7 +189,8 @@ impl World {
         (0..self.nodes.len()).for_each(|to| self.drop_refusals_of_earlier_copy(from, to));
     }
 
-    /// The store ignores the refusal of a record that it sent before the replica's present copy began.
+    /// If a new copy of the slot is on its way to `replica`, drops that replica's queued refusals. They concern the
+    /// earlier copy, so the real store ignores them too.
     fn drop_refusals_of_earlier_copy(&mut self, owner: usize, replica: usize) {
         let mut sent = self.links.get(&(false, owner, replica)).into_iter().flatten();
         if sent.any(|packet| matches!(packet, Packet::Record(Record::FillBegin { .. })))
@@ -292,7 +293,7 @@ impl World {
         }
     }
 
-    /// The moves that take no time, the most usual first.
+    /// The possible moves that need no timer, in their normal order.
     pub(super) fn immediate_moves(&self, config: &Config) -> Vec<Move> {
         let mut moves: Vec<Move> =
             self.running().filter(|at| !self.nodes[*at].storage.events.is_empty()).map(Move::Event).collect();
@@ -316,7 +317,7 @@ impl World {
         moves
     }
 
-    /// The moves that wait for a clock.
+    /// The possible moves that need time to pass: a timer fires, or a node gossips its row.
     pub(super) fn timed_moves(&self, config: &Config) -> Vec<Move> {
         let has_timer = |at: &usize| {
             let Node { slot, row, storage, .. } = &self.nodes[*at];
@@ -469,7 +470,7 @@ impl World {
         }
     }
 
-    /// Ends a cut or a freeze.
+    /// Ends the network partition, and resumes the frozen nodes.
     pub(super) fn heal(&mut self, config: &Config) {
         let frozen = std::mem::take(&mut self.frozen);
         self.cut = 0;

@@ -61,7 +61,8 @@ fn auth(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// The user or the password is wrong.
 fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) -> Result<bool, CommandError> {
     if ctx.waiting.is_in_transaction_or_script() {
-        // A transaction may run on another node. It also cannot wait, so it would avoid the delay for wrong passwords.
+        // A transaction may run on another node, which cannot log this connection in. A transaction also cannot wait,
+        // so it would bypass the delay after wrong passwords.
         return Err(CommandError::err("a transaction cannot log in"));
     }
     // Load the current settings instead of the batch's snapshot, because an earlier command of the batch may have

@@ -66,8 +66,8 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
     };
     let next = if ctx.is_clustered() && ctx.ks.database().whole_slot().is_none() {
-        // Skip other nodes' slots for a cluster client, which scans each node itself. Otherwise stop, so the next SCAN
-        // goes there.
+        // Skip other nodes' slots for a cluster client, which scans each node itself. For any other client, stop at
+        // such a slot, so that the next SCAN is routed to the slot's owner.
         let foreign = if ctx.session.caller.is_redirected() { OnForeignSlot::Skip } else { OnForeignSlot::Stop };
         let from = SlotCursor::parse(args.get(1));
         ctx.ks.scan_slots(from, options.count, foreign, |_| true, &mut visit)

@@ -338,7 +338,7 @@ impl SearchArgsParser<'_, '_> {
         true
     }
 
-    /// Parses COUNT, and the STORE options of the GEORADIUS commands.
+    /// Parses COUNT, or a STORE option of the GEORADIUS commands. Returns whether the argument was such an option.
     fn parse_count_or_store(&mut self) -> Result<bool, CommandError> {
         if self.is_option_with_values("count", 1) {
             let count = self.args.integer(self.at + 1)?;
@@ -356,7 +356,7 @@ impl SearchArgsParser<'_, '_> {
         Ok(true)
     }
 
-    /// Parses centre and shape of the GEOSEARCH commands.
+    /// Parses a centre or shape option of the GEOSEARCH commands. Returns whether the argument was such an option.
     fn parse_center_or_shape(&mut self) -> Result<bool, CommandError> {
         if !self.form.is_geosearch() || self.found.polygon.is_some() {
             return Ok(false);

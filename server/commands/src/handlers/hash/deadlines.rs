@@ -90,7 +90,8 @@ fn expire_fields(
 ) -> Result<Vec<FieldExpireOutcome>, CommandError> {
     let deadline_ms = ctx.deadline_ms(expiry);
     let now_ms = ctx.now_ms();
-    // Only the owner deletes fields whose new deadline has passed. A replica stores it, and waits for the owner's HDEL.
+    // Only the owner deletes fields whose new deadline has passed. A replica stores the deadline, and waits for the
+    // owner's HDEL.
     let is_past = deadline_ms <= now_ms && ctx.ks.command_context().role == ExpiryRole::Owner;
     let mut is_shortened = false;
     let mut expire_field = |hash: &mut Hash, field: &[u8]| {
@@ -123,7 +124,7 @@ fn expire_fields(
     Ok(outcomes)
 }
 
-/// Records events and effects, and deletes a hash without fields.
+/// Records the keyspace events and effects of setting the fields' deadlines. Deletes the hash if no field is left.
 fn record_expire_outcomes(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
@@ -342,7 +343,8 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         HsetexTtlOption::Set(expiry) => Some(ctx.deadline_ms(expiry)),
         _ => None,
     };
-    // Only the owner deletes fields whose new deadline has passed. A replica stores it, and waits for the owner's HDEL.
+    // Only the owner deletes fields whose new deadline has passed. A replica stores the deadline, and waits for the
+    // owner's HDEL.
     let may_be_past = ctx.ks.command_context().role == ExpiryRole::Owner;
     if may_be_past && deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms()) {
         delete_fields(ctx, &key, &request.fields)?;
@@ -353,7 +355,8 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Deletes fields with a deadline in the past. The events are those of fields that were set and then expired.
+/// Handles HSETEX with a deadline in the past: deletes the fields. Emits keyspace events as if the fields had been set
+/// and had then expired.
 fn delete_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, fields: &FieldArgs<'_>) -> CommandResult {
     let now_ms = ctx.now_ms();
     let names: Vec<&[u8]> = fields.names().collect();

@@ -267,7 +267,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     Ok(())
 }
 
-/// Sets a field and keeps its deadline. Returns whether it has one.
+/// Sets a field and keeps its deadline. Returns whether the field has a deadline.
 fn set_keeping_deadline(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
@@ -320,7 +320,8 @@ fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_va
         return Ok(());
     }
     write_pairs_header(&mut ctx.reply, wanted, with_values);
-    // If most fields have expired, each draw from the hash itself would scan all of them.
+    // If over a quarter of the fields have expired, collect the live ones once. Each random draw from the hash itself
+    // might scan all of it to find a live field.
     let live = (hash.len(now_ms) < hash.total_len() / 4 * 3).then(|| Vec::from_iter(hash.iter(now_ms)));
     for _ in 0..wanted {
         let drawn = match &live {

@@ -99,7 +99,7 @@ fn edit_or_insert_hash<R>(
 /// Writes also remove unrelated fields that expired this long ago, because background expiry has then fallen behind.
 const SWEEP_LAG_MAX_MS: u64 = 1000;
 
-/// Removes those of `names` that have expired. Removing all expired fields could hold the shard for a second.
+/// Removes the expired fields among `names`. Removing every expired field could lock the shard for a second.
 fn remove_expired_fields(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,
@@ -114,7 +114,8 @@ fn remove_expired_fields(
         let mut taken = Vec::new();
         for name in names {
             taken.extend(hash.take_if_expired(name.as_ref(), now_ms));
-            // Also remove up to two long-expired fields per name. The write adds at most one, so the backlog shrinks.
+            // Also remove up to two long-expired fields per name. The write adds at most one field per name, so expired
+            // fields are removed faster than new fields arrive.
             taken.extend(hash.take_expired(now_ms.saturating_sub(SWEEP_LAG_MAX_MS), 2));
         }
         taken

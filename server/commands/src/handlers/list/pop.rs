@@ -198,7 +198,7 @@ fn move_element(
     if was_last {
         ctx.ks.remove(source);
     }
-    // `notify_changed` runs for both lists, but a move must count as only one change.
+    // `notify_changed` runs for both lists, but a move must add only 1 to `rdb_changes_since_last_save`.
     ctx.ks.decrement_change_count();
     ctx.notify_changed(source, EventClass::LIST, from.pop_event());
     if was_last {

@@ -112,9 +112,9 @@ struct ScriptRun<'r, 'c, 's> {
     stop: Option<StopReason>,
     began: Instant,
     overdue: Option<Arc<OverdueScript>>,
-    /// How long after `began` the script last let this thread's other clients be served: see [`SERVE_INTERVAL`].
+    /// When the script last paused to let its thread serve other clients, as the time since `began`.
     served_at: Duration,
-    /// The reply to the first TIME. Time stands still while a script runs.
+    /// The reply to the script's first TIME call. Later calls get the same reply: time stands still in a script.
     time: Option<Vec<u8>>,
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: 
 }
 
 fn show_to_monitors(ctx: &Ctx<'_, '_>, args: &Args<'_>) {
-    // Monitors must see the script's command before the commands that it calls.
+    // MONITOR clients must see the EVAL or FCALL itself before the commands that the script calls.
     if ctx.node.hub.has_monitors() {
         ctx.node.monitor_script_command(ctx.session, ctx.spec, args);
     }
@@ -488,8 +488,8 @@ impl ScriptRun<'_, '_, '_> {
         }
     }
 
-    /// Checks a command that the script calls, and locks its keys. An error includes a known command's statistics
-    /// index.
+    /// Checks a command that the script calls, and locks its keys. An error comes with the command's index in the
+    /// statistics, or with `None` if the command is unknown.
     fn check_and_lock_command(
         &mut self,
         args: &Args<'_>,

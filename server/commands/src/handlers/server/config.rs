@@ -104,7 +104,8 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             rondache_config::shield::check_cluster_supports_rules(&settings.shield, cluster.version)
                 .map_err(|refusal| set_failed_error("shield-rules", refusal))?;
         }
-        // A failure of this check is always caused by a password, so report it for `requirepass`.
+        // Refuse settings that would lock out the other members. That happens if the cluster has no secret, and clients
+        // need a login for full access. CONFIG SET causes this by setting a password, so the error names `requirepass`.
         ctx.node
             .check_settings_admit_peers(settings)
             .map_err(|refusal| set_failed_error("requirepass", &refusal.to_string()))?;
@@ -171,8 +172,8 @@ fn parse_changes<'a>(args: &Args<'a>) -> Result<Vec<ParameterChange<'a>>, Comman
 
 fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> CommandResult {
     for (parameter, name, value) in changes {
-        // Refuse an immutable hidden or file setting before parsing the value. Otherwise a client could test guesses of
-        // the hidden value, or make the node read any file.
+        // If an immutable setting is hidden or names a file, refuse it before parsing the value. Otherwise a client
+        // could guess the hidden value, because setting the same value succeeds, or make the node read any file.
         let is_other_file = || parameter.name.ends_with("-file") && parameter.get(settings) != **value;
         if parameter.is_fixed && (parameter.is_hidden || is_other_file()) {
             return Err(set_failed_error(name, "can't set immutable config"));
@@ -187,7 +188,7 @@ fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> Co
     Ok(())
 }
 
-/// Reads the files for TLS if the changes concern them, so that settings that cannot be used are refused.
+/// Loads the TLS certificates and keys if `changes` concern TLS, so that CONFIG SET can refuse unusable files.
 fn load_tls(ctx: &Ctx<'_, '_>, changes: &[ParameterChange<'_>]) -> Result<Option<LoadedTlsConfig>, CommandError> {
     let Some((_, name, _)) = changes.iter().find(|(parameter, ..)| parameter.name.starts_with("tls-")) else {
         return Ok(None);

@@ -1,7 +1,7 @@
 //! HOTKEYS: the keys that are read most, in the whole cluster. The console shows the same sample.
 //!
-//! Every node sends its hottest keys to the entry node. The entry node adds up the rates of a key, because replicas
-//! serve reads too, and entry nodes count the reads that they merge.
+//! Every node sends its hottest keys to the entry node, which adds up the rates of each key. The owner's rate alone
+//! would be too low: replicas serve reads too, and entry nodes merge equal reads into one remote request.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -62,7 +62,7 @@ fn write_partial_result(reply: &mut ReplyWriter<'_>, rates: &[(DbAndKey, u64)]) 
     }
 }
 
-/// Writes the client's reply from the parts of all nodes.
+/// Writes the reply of `HOTKEYS GET` by merging `parts`, the hot keys that each node has reported.
 pub fn merge_partial_results(parts: &[&[u8]], reply: &mut ReplyWriter<'_>) {
     let (mut sums, mut top_k) = (BTreeMap::<DbAndKey, u64>::new(), 0);
     for (len_max, mut rest) in parts.iter().filter_map(|part| parse_reply_header(parse_reply_header(part)?.1)) {

@@ -510,7 +510,7 @@ fn latencystats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 /// title.
 const KEYSPACE_TITLE: &str = "# Keyspace\r\n";
 
-/// The numbers of keys, of keys with a TTL, and of hashes with at least one field TTL.
+/// Three counts for one database: all keys, keys with a TTL, and hashes in which a field has a TTL.
 type DbKeyCounts = [usize; 3];
 
 fn keyspace_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {

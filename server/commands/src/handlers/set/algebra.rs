@@ -17,7 +17,7 @@ use rondache_store::{
 use super::reply_item;
 use crate::handlers::{ctx::Ctx, sources::Sources};
 
-/// Reads the keys at a range of arguments.
+/// Reads the source sets. `keys` holds the indexes of their keys in `args`.
 fn read_sets<'k>(ks: &'k Keyspace<'_>, args: &Args<'_>, keys: Range<usize>) -> Result<Sources<'k>, WrongType> {
     Sources::read(ks, keys.map(|at| args.get(at)), &[Kind::Set])
 }

@@ -12,7 +12,7 @@ use rondache_store::{keyspace::invalidation::PrefixInvalidation, slots::SlotMask
 
 use crate::handlers::ctx::Ctx;
 
-/// An unfinished invalidation is dropped if its next step does not come within this time (ms).
+/// The progress of an unfinished INVALIDATE is forgotten if its next scan step does not run within this time (ms).
 const ABANDONED_AFTER_MS: u64 = 60_000;
 
 /// `INVALIDATE prefix`: replies with the number of deleted keys.

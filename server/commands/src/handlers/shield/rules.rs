@@ -142,7 +142,7 @@ fn write_rule_stats(ctx: &mut Ctx<'_, '_>, report: &Report) {
     }
 }
 
-/// The counters with their names, as INFO shows them, too.
+/// The shield's counters in `report`, with the names that `SHIELD STATS` and INFO use.
 pub(crate) fn named_counters(report: &Report) -> [(&'static str, u64); 12] {
     [
         ("hits", report.hits),

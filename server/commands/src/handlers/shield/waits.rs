@@ -1,9 +1,10 @@
 //! The shield's hooks for all commands: how a read waits for a load, and how commands report their reads and writes to
 //! the shield.
 //!
-//! Only a lone read blocks. An MGET or a pipeline may get a lease for one key at one node, and must then stop waiting
-//! for its other keys. So such a read returns `Pending` instead, and its entry node retries it after a pause.
-//! INVALIDATE also returns `Pending`, to work in steps without a task of its own.
+//! Only a single-key read outside a pipeline blocks. An MGET or a pipeline may get a lease for one key at one node, and
+//! must then stop waiting for its other keys, because other clients wait for its load. So such a read returns `Pending`
+//! instead, and its entry node retries it after a pause. INVALIDATE also returns `Pending`, to work in steps without a
+//! task of its own.
 
 use rondache_protocol::{
     bus::forward::LoadWaitMode,
@@ -38,7 +39,8 @@ impl Ctx<'_, '_> {
         self.waiting == BlockingContext::Served || self.ks.command_context().reader.waited_ms > 0
     }
 
-    /// Lets the client wait for a value that another client is loading. The handler must return the result.
+    /// Lets the client wait for a value that another client is loading. The calling handler must return this function's
+    /// result as its own.
     ///
     /// # Errors
     /// [`CommandError::Pending`] if the read cannot block, as in an MGET or a pipeline. It is then retried.
@@ -60,8 +62,8 @@ impl Ctx<'_, '_> {
     }
 
     /// Before a write, deletes those of its keys that the shield serves past their TTL. Otherwise a counter or lock
-    /// would outlive its TTL, and a replica would compute another result. Skips deleting commands, so that they still
-    /// count the key, and FILL and RELEASE, so that a failed load keeps the old value.
+    /// would outlive its TTL, and a replica would compute another result. Commands such as DEL are exempt, so that
+    /// their replies still count the key. FILL and RELEASE are exempt, so that a failed load keeps the old value.
     #[inline(never)]
     pub(crate) fn expire_stale_keys(&mut self, args: &Args<'_>) {
         if self.spec.flags.contains(Flags::RUNS_COMMANDS) || matches!(self.spec.name, "fill" | "release" | "getdel") {

@@ -86,8 +86,8 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     Ok(())
 }
 
-/// Counts the changes of XCLAIM or XAUTOCLAIM, so that the command is replicated as it is. `is_new`: it created the
-/// consumer.
+/// Records the number of changes that XCLAIM or XAUTOCLAIM has made, because only a command with changes is replicated.
+/// `is_new` is set if the command has created the consumer.
 fn record_claim_changes(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, is_new: bool, changes: u64) {
     ctx.ks.count_changes(key, changes);
     if is_new {

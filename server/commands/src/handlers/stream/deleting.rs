@@ -50,18 +50,18 @@ pub(super) fn xackdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 enum GroupRefPolicy {
     /// `KEEPREF`: the entry is deleted, but its id stays in the groups' pending lists.
     KeepPending,
-    /// `DELREF`: the entry is acknowledged in all groups.
+    /// `DELREF`: the entry is deleted, and its id is removed from the pending lists of all groups.
     Acknowledge,
     /// `ACKED`: the entry is only removed if all groups have read and acknowledged it.
     IfAcknowledged,
 }
 
-/// The outcome for an id, with its number in the reply.
+/// The result of XDELEX or XACKDEL for one id. The discriminant is the code in the reply.
 #[derive(Clone, Copy)]
 enum DeleteOutcome {
     Missing = -1,
     Removed = 1,
-    /// The entry stays, because a group needs it.
+    /// The entry stays, because a group has not read or not acknowledged it yet.
     Needed = 2,
 }
 

@@ -41,7 +41,8 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.null();
         return Ok(());
     }
-    // A new stream accepts every id, so an error never leaves an empty stream behind.
+    // It is safe to create the stream before checking the id: a new stream accepts every id, so no error can leave an
+    // empty stream behind.
     let log = &mut ctx.ks.stream_or_insert(&key)?.log;
     let id = options.id.resolve(log.last_id, now_ms)?;
     let pairs = (fields_at..args.len()).step_by(2).map(|at| (args.get(at), args.get(at + 1)));

@@ -233,7 +233,7 @@ impl<'a> PendingQuery<'a> {
     fn for_each(&self, group: &Group, now_ms: u64, mut visit: impl FnMut(Id, &[u8], u64, u64)) {
         let owner = self.consumer.map(|name| group.find_consumer(name).and_then(|key| group.consumer(key)));
         let from = *self.ids.start();
-        // The entries of one consumer are found without reading those of the others.
+        // If the query names a consumer, read only that consumer's pending list instead of the whole group's.
         let all = owner.is_none().then(|| group.pending_from(from).map(|(id, _)| id));
         let own = owner.flatten().map(|owner| owner.pending_from(from));
         let ids = all.into_iter().flatten().chain(own.into_iter().flatten());

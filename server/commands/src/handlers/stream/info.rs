@@ -14,7 +14,7 @@ use super::{
 };
 use crate::handlers::{ctx::Ctx, help, resolve_subcommand, stream};
 
-/// `XINFO STREAM FULL` returns this many entries of each kind, unless COUNT says otherwise.
+/// Without COUNT, `XINFO STREAM FULL` returns at most this many entries of the stream and of each pending list.
 const COUNT_DEFAULT: usize = 10;
 
 /// `XINFO CONSUMERS key group`, `XINFO GROUPS key`, `XINFO STREAM key [FULL [COUNT count]]`, `XINFO HELP`

@@ -68,8 +68,8 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
     Ok(verdict)
 }
 
-/// Stops a client that got a lease from waiting for other keys, because others wait for its load. Also counts a saved
-/// load if the read has waited and now gets the normal reply.
+/// If the client got a lease, it stops waiting for other keys, because other clients now wait for its load. If the read
+/// has waited for a load and now gets the normal reply, counts an avoided load in the shield's statistics.
 pub(crate) fn note_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<ReadVerdict>) {
     ctx.session.read_wait.is_over |= verdict == Some(ReadVerdict::Lease);
     if verdict.is_none() && ctx.has_waited_for_load() {

@@ -164,8 +164,8 @@ pub(super) fn condition_holds(
     if matches!(condition, SetCondition::Present | SetCondition::Equals(_)) && !ctx.ks.exists(key) {
         ctx.ks.record_write_to_absent(key);
         if ctx.ks.is_shielding() {
-            // Treat the failed update as a deletion: the writer has changed the origin, and another client may be
-            // loading the old value.
+            // XX or IFEQ fails because the key is missing. Report this to the shield as a deletion: the writer has
+            // probably changed the origin, so a value that another client is loading may be outdated.
             ctx.ks.note_removal(key);
         }
     }

@@ -181,7 +181,8 @@ fn unsupported_subcommand_hint(name: &str) -> Option<&'static str> {
     })
 }
 
-/// `RONDACHE FORGET [FORCE] member [member …]`: returns the number of members. A name or an address may stand for several.
+/// `RONDACHE FORGET [FORCE] member [member …]`: forgets dead members, and replies with their number. One name or
+/// address may match several members.
 fn forget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (status, mut ids) = (ctx.node.cluster.status(ctx.settings), Vec::new());
     let is_forced = args.len() > 3 && args.get(2).eq_ignore_ascii_case(b"force");

@@ -214,7 +214,7 @@ struct NodeRole<'a> {
     addr: SocketAddr,
     /// The replica's master. `None` for a master.
     master: Option<&'a str>,
-    /// Whether the client is connected to this port.
+    /// Whether the asking client is connected to `addr`. `CLUSTER NODES` shows this as the flag `myself`.
     is_myself: bool,
 }
 
@@ -299,10 +299,10 @@ pub(in crate::handlers) fn replica_members(status: &ClusterStatus) -> Vec<&Membe
 
 // The addresses at which cluster clients reach members.
 //
-// A client with TLS gets the ports for TLS. If a member has no port of the client's kind, its address is that of this
-// node, which forwards the commands.
+// A client with TLS gets the TLS ports, and other clients get the plain ports. If a member has no such port, the client
+// gets this node's address instead, and this node forwards the commands.
 
-/// The redirect port of the member at `place`, with the address that this client can reach.
+/// The address at which this client reaches the redirect port of `member`. `place` is the member's index in `status`.
 pub(super) fn redirect_port_addr(
     ctx: &Ctx<'_, '_>,
     status: &ClusterStatus,
@@ -313,7 +313,7 @@ pub(super) fn redirect_port_addr(
         .map_or_else(|| own_reachable_addr(ctx, |ports| ports.redirect), |addrs| addrs.redirect)
 }
 
-/// The replica port of the member at `place`, with the address that this client can reach.
+/// The address at which this client reaches the replica port of `member`. `place` is the member's index in `status`.
 pub(super) fn replica_port_addr(
     ctx: &Ctx<'_, '_>,
     status: &ClusterStatus,
@@ -324,7 +324,8 @@ pub(super) fn replica_port_addr(
         .map_or_else(|| own_reachable_addr(ctx, |ports| ports.replica), |addrs| addrs.replica)
 }
 
-/// The addresses of another member for this client. `None`: it has none, or the member is this node.
+/// Another member's TLS or plain addresses, whichever this client uses. `None` if the member has no such addresses, or
+/// is this node.
 fn peer_client_addrs(
     ctx: &Ctx<'_, '_>,
     status: &ClusterStatus,

@@ -163,9 +163,9 @@ impl<'a> SourceSet<'a> {
         }
     }
 
-    /// Calls `visit` for all members until it breaks.
+    /// Calls `visit` with each member and its score, until `visit` returns `Break`.
     fn for_each(self, mut visit: impl FnMut(Member<'a>, f64) -> ControlFlow<()>) {
-        // The caller does not need to know whether `visit` broke.
+        // The caller does not need to know whether `visit` stopped the iteration early.
         let _ = match self {
             Self::Nothing => ControlFlow::Continue(()),
             Self::Set(set) => set.iter().try_for_each(|item| match item {
@@ -254,7 +254,7 @@ fn difference<'a>(sources: &[WeightedSource<'a>]) -> ScoredMembers<'a> {
         left.insert(member, score);
         ControlFlow::Continue(())
     });
-    // Walk the smaller side, so that the time is linear in the size of all sources.
+    // Iterate over the smaller of `left` and `other`, so that the time is linear in the total size of the sources.
     for other in others {
         if other.held.len() > left.len() {
             left.retain(|member, _| other.held.score(member).is_none());

@@ -178,7 +178,8 @@ fn zset_to_add_to<'k, 's>(
     Ok(if options.contains(AddOptions::XX) { ks.object_mut(key)? } else { Some(ks.object_or_insert(key)?) })
 }
 
-/// Adds members with scores (at least one), and replies with their number.
+/// Adds or updates the members in `entries`, which must not be empty. Replies with the number of new members, plus the
+/// updated ones if `CH` is given.
 #[inline]
 pub(super) fn add_members<'m>(
     ctx: &mut Ctx<'_, '_>,
@@ -259,7 +260,7 @@ fn remove_members(
     };
     if removed > 0 {
         ctx.notify_changed(key, EventClass::ZSET, event);
-        // The check saves a second lookup of the key.
+        // Check `is_empty` here, because `remove_if_empty` has to look the key up again.
         if is_empty {
             ctx.ks.remove_if_empty::<ZSet>(key);
         }

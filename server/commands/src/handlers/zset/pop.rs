@@ -124,7 +124,7 @@ impl PopRequest {
         Ok(true)
     }
 
-    /// Pops from the first key that exists.
+    /// Pops from the first key that exists, and writes the reply. Returns `false` if none of the keys exists.
     fn run_on_first_existing_key<'k>(
         self,
         ctx: &mut Ctx<'_, '_>,
@@ -187,7 +187,7 @@ pub(super) fn bzmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     pop_or_block(ctx, pop, args.from(3).take(keys), timeout_ms)
 }
 
-/// Parses `numkeys key [key …] MIN|MAX [COUNT count]`.
+/// Parses `numkeys key [key …] MIN|MAX [COUNT count]`. Returns the number of keys, and what to pop.
 fn parse_zmpop_args(args: &Args<'_>, count_at: usize) -> Result<(usize, PopRequest), CommandError> {
     let keys = parse_at_least(args, count_at, 1, "ERR numkeys should be greater than 0")?;
     let end_at = keys.checked_add(count_at + 1).filter(|&at| at < args.len()).ok_or(CommandError::Syntax)?;

@@ -33,7 +33,7 @@ enum Bounds<'a> {
 }
 
 impl<'a> Bounds<'a> {
-    /// Parses the ends from two arguments.
+    /// Parses the range's lower and upper bound from the arguments at `min_at` and `max_at`.
     fn parse(by: RangeKind, args: &Args<'a>, min_at: usize, max_at: usize) -> Result<Self, CommandError> {
         let (min, max) = (args.get(min_at), args.get(max_at));
         match by {

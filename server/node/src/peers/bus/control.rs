@@ -55,7 +55,7 @@ pub enum Control {
     Doubt(Identity),
     /// Tells a fellow member that their cluster must merge into the described cluster.
     Yield(Box<ClusterDescription>),
-    /// The stop of the whole cluster, and its restart.
+    /// A message that coordinates stopping or restarting the whole cluster.
     Restart(RestartMessage),
     /// A query or reply with data for the console and `rondache advise`.
     Survey(SurveyMessage),
@@ -106,15 +106,15 @@ pub struct ClusterDescription {
 }
 
 impl ClusterDescription {
-    /// Of two clusters that merge, the one with the higher rank stays: the larger one, else the older one.
+    /// When two clusters merge, the one with the higher priority absorbs the other: the larger one, else the older one.
     #[must_use]
     pub(crate) fn merge_priority(&self) -> impl Ord + use<> {
         (self.counted, Reverse(self.since_ms), self.facts.id.0)
     }
 }
 
-/// The keys that clients have replaced or deleted in a cluster that merges into the receiver's. The receiver deletes
-/// its own values of them.
+/// When the sender's cluster merges into the receiver's: the keys that clients have replaced or deleted in the sender's
+/// cluster. The receiver deletes these keys, because its values may be outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutdatedKeys {
     /// The seed of the keys' hashes.
@@ -129,7 +129,7 @@ pub struct OutdatedKeys {
 pub enum Question {
     /// Asks for the receiver's cluster.
     Introduce {
-        /// Whether the sender's `join` names the receiver.
+        /// Whether the receiver is one of the seeds in the sender's `join` setting.
         is_seed: bool,
     },
     /// Asks to join this cluster.
@@ -156,7 +156,7 @@ pub enum Answer {
     },
     /// The answering node's cluster.
     Introduction(ClusterDescription),
-    /// The slots in which the answering node has deleted the keys.
+    /// The reply to `Question::Outdate`: the slots in which the listed keys were deleted.
     Outdated(Vec<u16>),
     /// The answering node is not in a cluster itself, or not in the one that the question names.
     NoCluster,

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{paths::ConnectOutcomeQueue, traffic::Traffic};
 
-/// Whether the node at an address may be a member together with this one, by the current settings.
+/// Checks whether the current settings allow a peer at this IP address.
 pub type AddressCheck = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
 
 /// This node's credentials for every handshake. Shared by all threads that open connections.
@@ -135,7 +135,7 @@ impl Credentials {
         crate::peers::version::check_compatible(version.max(min), of_program)
     }
 
-    /// Subscribes to changes of the keys.
+    /// Subscribes to changes of the keys that are derived from the cluster's secrets.
     #[must_use]
     pub(crate) fn watch_keys(&self) -> watch::Receiver<ClusterKeyring> {
         self.keys.subscribe()
@@ -146,12 +146,12 @@ impl Credentials {
     /// # Errors
     /// The key was removed during the handshake.
     pub(super) fn revocation_token(&self, key: &ClusterKey) -> Result<CancellationToken, Refusal> {
-        // A child token has a lock of its own, so the connections of different threads share none.
+        // Give each connection a child token, so that threads do not contend for the parent token's lock.
         let token = self.keys.borrow().revocation_token(key).map(CancellationToken::child_token);
         token.ok_or(Refusal::WrongSecret { mine: self.facts().map(|facts| facts.id) })
     }
 
-    /// The node's other key, if it has two.
+    /// Returns the key of the other cluster secret, if the node has two because the secret is being rotated.
     pub(super) fn key_other_than(&self, key: &ClusterKey) -> Option<ClusterKey> {
         self.keys.borrow().all().into_iter().find(|other| other != key)
     }
@@ -177,7 +177,7 @@ impl Credentials {
         self.facts.get().copied()
     }
 
-    /// Sets the node's cluster, which cannot change later. Returns whether the node was in none.
+    /// Sets the node's cluster. Returns `false`, and changes nothing, if it was already set.
     pub(crate) fn set_cluster_once(&self, facts: ClusterFacts) -> bool {
         self.facts.set(facts).is_ok()
     }

@@ -97,8 +97,8 @@ impl ControlLinks {
         }
     }
 
-    /// Opens the link to a member before there is anything to send, so that the end of the connection is detected at
-    /// once.
+    /// Opens the link to a member before there is anything to send. If the member's process dies, the closed connection
+    /// then shows that at once.
     pub(crate) fn open(&self, to: Identity) {
         let mut queues = self.shared.queues.lock();
         if queues.get(&to).is_none_or(|queue| queue.frames.is_closed()) {

@@ -38,7 +38,7 @@ use super::{
 };
 use crate::report::logging::LogRateLimiter;
 
-/// The time limit for reading a node's question after the handshake, and for answering it.
+/// The time limit for reading another node's one-off request (a `Question`), and for answering it.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a failed `accept`, for example when no file descriptor is left.
 const ACCEPT_ERROR_BACKOFF: Duration = Duration::from_millis(100);
@@ -55,7 +55,7 @@ pub type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
 pub(crate) enum Inbound {
     /// A control message and its sender.
     Control(Identity, Control),
-    /// A question, its sender, and the channel for the answer.
+    /// A one-off request of another node, for example to join, with its sender and the channel for the answer.
     Question(Peer, Question, oneshot::Sender<Answer>),
 }
 

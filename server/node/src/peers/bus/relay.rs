@@ -148,8 +148,8 @@ pub async fn relay_connection(
 /// Sets TCP timeouts, so that a connection breaks soon after its peer has become unreachable. By default the system
 /// retries for a quarter of an hour.
 pub(super) fn set_tcp_timeouts(stream: &TcpStream) -> io::Result<()> {
-    /// The connection breaks if the peer's kernel acknowledges no data for this long. The kernel of a frozen process
-    /// still acknowledges.
+    /// The connection breaks if the peer's kernel acknowledges no data for this long. A frozen peer process does not
+    /// trigger this, because its kernel still acknowledges.
     const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
     /// The interval of keepalive probes on an idle connection.
     const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -200,10 +200,11 @@ impl Cipher {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<bool>> {
         let before = self.received.len();
-        // Read no more than the caller's buffer has room for, because the rest would have to be copied.
+        // Read no more than the caller's buffer holds, but allow one full record. A surplus would have to be copied to
+        // `received`.
         let len_max = buf.remaining().clamp(RECORD_LEN_MAX, sealed.len());
         if before >= len_max {
-            // No valid record is that long.
+            // The incomplete record is already as long as the longest valid one.
             return Poll::Ready(Err(io::Error::other(record::BadRecord)));
         }
         sealed[..before].copy_from_slice(&self.received);

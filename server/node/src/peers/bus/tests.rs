@@ -146,7 +146,7 @@ async fn answer_to(target: &ListeningNode, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(target.addr).await.expect("it listens");
     stream.write_all(bytes).await.expect("it reads");
     let mut answer = Vec::new();
-    // A reset after the answer is fine as well.
+    // Ignore a read error: the node may close the connection with a TCP reset.
     let _ = timeout(HANDSHAKE_TIMEOUT * 2, stream.read_to_end(&mut answer)).await.expect("it closes in time");
     let (_, greeting_len) = frame::decode(&answer, HELLO_LEN_MAX).expect("undamaged").expect("a greeting");
     answer.split_off(greeting_len)
@@ -222,7 +222,7 @@ async fn silent_connections_are_closed_and_delay_no_others() {
     assert_serves(&target).await;
     let mut slow = silent.pop().expect("there are fifty");
     slow.write_all(&[1]).await.expect("it is still open");
-    // A reset is fine as well.
+    // Ignore a read error: a TCP reset also shows that the node has closed the connection.
     let _ = timeout(HANDSHAKE_TIMEOUT * 2, slow.read_to_end(&mut Vec::new())).await.expect("it is cut off in time");
 }
 

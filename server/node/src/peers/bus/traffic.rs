@@ -8,8 +8,8 @@ use std::sync::{
 use parking_lot::Mutex;
 use rondache_protocol::bus::identity::Identity;
 
-/// One counter for each connection. Bound: the open connections, and those that were closed since the last
-/// reading.
+/// Counts the bytes sent on each connection to another node. Bound: one counter for each connection that is open, or
+/// was closed since the last `drain_sent_bytes`.
 #[derive(Debug, Default)]
 pub struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
 

@@ -6,8 +6,8 @@ use rondache_protocol::slot::SLOTS;
 
 const WORD_BITS: usize = u64::BITS as usize;
 
-/// The slots for which workers need replicas, and how many replicas the coordinator can provide. Lock-free, because
-/// workers use it while they hold shards.
+/// The slots whose writes wait for missing replicas, and how many replicas a slot can have. Lock-free, because workers
+/// use it while they hold shard locks.
 #[derive(Debug)]
 pub struct SlotsAwaitingReplicas {
     /// One bit per slot.
@@ -70,7 +70,7 @@ impl SlotsAwaitingReplicas {
     /// The slots whose writes wait.
     #[must_use]
     pub fn slots(&self) -> Vec<u16> {
-        // A bit that another thread sets during the search is found now or by the next call.
+        // Clear `has_any` before the scan, so that a slot inserted meanwhile is found now or by the next call.
         if !self.has_any.swap(false, Relaxed) {
             return Vec::new();
         }

@@ -24,8 +24,8 @@ pub struct FreezeGuard {
     gap_end_ms: AtomicU64,
     checked_ms: AtomicU64,
     opened: Notify,
-    /// The last heartbeat before the latest freeze of more than twice `gap_max_ms`. `taken_from_ms` is the same for the
-    /// last freeze that `take_long_gap` has reported.
+    /// When the latest long freeze (over twice `gap_max_ms`) began: the time of the last heartbeat before it.
+    /// `taken_from_ms` is the start of the last long freeze that `take_long_gap` has reported.
     gap_from_ms: AtomicU64,
     taken_from_ms: AtomicU64,
 }
@@ -64,7 +64,7 @@ impl FreezeGuard {
     }
 
     /// Returns `true` once for each heartbeat gap of more than twice `gap_max_ms`. Other members may have declared this
-    /// node dead then. The caller may be the first to run after the gap, before the next heartbeat.
+    /// node dead during such a gap. The gap is also detected if the heartbeats have not resumed yet.
     #[must_use]
     pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
         let from_ms = self.long_gap_start_ms(now_boot_ms);

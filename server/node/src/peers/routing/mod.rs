@@ -35,8 +35,8 @@ pub enum Route {
     Peer(PeerIndex),
     /// No node at the moment: the slot is changing its owner. Requests wait.
     Parked,
-    /// No node for a long time: the slot's owner is dead, and no failover is allowed (`Routing::refuses_writes`). Requests
-    /// fail.
+    /// No node, and waiting does not help: the slot's owner is dead, and no failover is allowed
+    /// (`Routing::refuses_writes`). Requests fail.
     Down,
 }
 
@@ -44,7 +44,7 @@ pub enum Route {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerIndex(pub u16);
 
-/// Another node in one of its generations, and its addresses.
+/// Another node and its addresses. A node that has restarted (a new generation) is a new peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// The node and its generation.
@@ -60,7 +60,7 @@ const ROUTE_PARKED: u32 = 1;
 /// The slot's owner is dead, and no node executes its commands.
 const ROUTE_OWNER_DEAD: u32 = 2;
 const ROUTE_PEER_BASE: u32 = 3;
-/// A bit in a route's word: this node has a replica in sync.
+/// This bit of an encoded route is set if this node is an in-sync replica of the slot.
 const HAS_REPLICA_BIT: u32 = 1 << 31;
 
 /// The routes of all slots, and the peers that they refer to.
@@ -120,7 +120,7 @@ impl Routing {
         self.words[usize::from(slot)].load(Ordering::Relaxed) & !HAS_REPLICA_BIT == ROUTE_MINE
     }
 
-    /// Whether this node has a replica in sync of a slot that another node owns.
+    /// Whether this node is an in-sync replica of the slot.
     #[inline]
     #[must_use]
     pub fn is_replica(&self, slot: u16) -> bool {
@@ -205,7 +205,7 @@ impl Routing {
         self.is_clustered.load(Ordering::Relaxed)
     }
 
-    /// Sets whether the rules of a cluster apply.
+    /// Sets whether a cluster's restrictions on commands with keys in several slots apply: see `is_clustered`.
     pub fn set_clustered(&self, is_clustered: bool) {
         self.is_clustered.store(is_clustered, Ordering::Release);
     }
@@ -253,7 +253,7 @@ impl Routing {
         self.peers_version.load(Ordering::Acquire)
     }
 
-    /// The index of a node in one of its generations, if it is known.
+    /// The index of the peer with this node id and generation, if it is known.
     #[must_use]
     pub fn index_of(&self, identity: &Identity) -> Option<PeerIndex> {
         let found = self.peers.read().iter().position(|peer| peer.identity == *identity)?;

@@ -38,7 +38,8 @@ impl ReadRoutes {
         }
     }
 
-    /// Chooses the peers of all slots again, after the table, the view or the setting has changed.
+    /// Chooses the replica that serves each slot's reads. Called when the slot table, the members or `read-from`
+    /// change.
     pub(crate) fn recompute(
         &self,
         (table, view): (&SlotTable, &View),

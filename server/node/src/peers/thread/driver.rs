@@ -53,9 +53,9 @@ use crate::{
 /// In clusters of up to this many members all links are always open, so that the death of a process is detected at
 /// once.
 const EAGER_LINKS_MAX: usize = 32;
-/// Datagrams that are read before other events are handled.
+/// The most datagrams that are read in a row before other events get their turn.
 const DATAGRAM_BATCH_MAX: usize = 64;
-/// Messages and questions that are handled before other events.
+/// The most messages from the bus port that are handled in a row before other events get their turn.
 const INBOUND_BATCH_MAX: usize = 64;
 /// Bounds of the interval at which a member polls its seeds for unknown nodes: another cluster, or a forgotten part of
 /// its own. The interval is 1/8 of the node's uptime, because such splits mostly arise at startup.
@@ -64,8 +64,8 @@ const SEED_POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Another cluster is reported as a problem if it has not merged after this time. The report ends when that cluster has
 /// not been seen for the same time.
 const MERGE_WARNING_DELAY: Duration = Duration::from_secs(15);
-/// While this many one-off TCP connections are open, datagrams to nodes without a control link travel only by UDP.
-/// Probes count towards this number, but are not limited by it.
+/// Limits the short-lived TCP connections that carry a datagram's copy to a node without a control link. At the limit,
+/// such datagrams travel only by UDP. Liveness probes count towards the limit, but may exceed it.
 const ONE_OFF_CONNECTIONS_MAX: usize = 32;
 
 /// The driver's ends of sockets and channels.
@@ -134,7 +134,7 @@ impl Driver {
             seed_polls: JoinSet::new(),
         };
         if !this.search.has_addresses() {
-            // The node was alone before, or is new.
+            // There is no seed and no former member to ask, so start the cluster at once.
             this.enter_cluster(this.search.start_or_restart_cluster());
         }
         this.publish_view();
@@ -265,10 +265,10 @@ impl Driver {
         let is_mutual = |other: &ClusterDescription| other.at_seeds.contains(&own.facts.id);
         others.iter().for_each(|other| self.report_foreign_cluster(other.facts.id, "is among this node's seeds"));
         // Merge only into the cluster with the highest priority (largest, then oldest). Otherwise two smaller clusters
-        // could merge first, and then absorb it.
+        // could merge first, and together outrank the largest one.
         let winner = others.into_iter().max_by_key(ClusterDescription::merge_priority).filter(is_mutual);
-        // Merge only if all members support the other cluster's version. They drop their keys before they ask to join,
-        // so a refusal would come too late.
+        // Merge only if all our members support the other cluster's version. Check it now: they drop their keys before
+        // they ask to join, so a refusal by the other cluster would come too late.
         let view = self.membership.view();
         let suits_all =
             |version| view.live().all(|member| version::check_compatible(version, member.info.protocol).is_ok());
@@ -342,7 +342,7 @@ impl Driver {
         let opened = sealer.open(datagram);
         let counter = match &opened {
             Ok(_) => &self.ends.stats.datagrams_received,
-            // Networks repeat datagrams too, so this is not logged.
+            // Do not log a repeated datagram: it need not be a replay attack, because networks duplicate datagrams.
             Err(SealError::Repeated) => &self.ends.stats.datagrams_refused,
             Err(error) => return self.refuse_datagram(from, Some(*error), error),
         };
@@ -352,7 +352,8 @@ impl Driver {
 
     /// Handles the copy of a datagram that has come over TCP.
     fn on_tcp_datagram(&mut self, datagram: &[u8]) {
-        // Read the UDP socket first: the original datagram has usually arrived already.
+        // Read the UDP socket first, where the original usually waits. Otherwise it would count as received only by
+        // TCP.
         self.read_datagrams();
         if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
             self.on_decrypted_datagram(datagram, Some(payload), true);
@@ -394,8 +395,9 @@ impl Driver {
         }
     }
 
-    /// Sends this node's keys to the members that a seed sees alive, but this node does not. They may be unable to
-    /// decrypt its gossip, and would then never learn that it is alive. Such members have no control link.
+    /// Sends this node's datagram encryption keys to the members that are alive according to a seed, but not in this
+    /// node's view. Without the keys they may be unable to decrypt this node's gossip, and never learn that it is
+    /// alive. There is no control link to them, so each gets a short-lived connection.
     fn send_datagram_keys_to(&mut self, members: &[MemberRecord]) {
         let Some(Ok(frame)) = self.datagram_keys_message().map(|keys| to_frame(CONTROL_FRAME_KIND, &keys)) else {
             return;
@@ -445,7 +447,7 @@ impl Driver {
         }
     }
 
-    /// Handles a question. It may be left unanswered, because the asker retries.
+    /// Handles another node's one-off request, for example to join. It may be left unanswered: the sender retries.
     fn on_question(&mut self, peer: Peer, question: Question, answer: oneshot::Sender<Answer>) {
         let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
         let (Some(facts), Some(datagram_key)) = (self.credentials.facts(), datagram_key) else {
@@ -489,7 +491,8 @@ impl Driver {
         }
     }
 
-    /// Carries out the membership's outputs and publishes the view.
+    /// Performs the actions that the membership state machine has queued, such as sending gossip, and publishes the
+    /// view.
     fn process_membership_outputs(&mut self) {
         for output in self.membership.take_outputs() {
             match output {

@@ -97,7 +97,8 @@ pub struct ClusterSearch {
     pub saved: Option<SavedCluster>,
     /// The setting `expect-nodes`: how many nodes a first start waits for.
     pub nodes_expected: usize,
-    /// The whole databases of a cluster that this node starts.
+    /// The setting `whole-databases` (databases that keep all keys in one slot), used if this node starts a new
+    /// cluster.
     pub whole_databases: WholeDatabases,
 }
 
@@ -194,8 +195,8 @@ impl ClusterSearch {
         }
     }
 
-    /// Asks the former members until one admits this node. Runs while the resolver is slow. It never starts a cluster,
-    /// because the seeds may still lead to one. `None`: this node was never in a cluster.
+    /// While the DNS lookup of the seeds is slow, asks the former members until one admits this node. Never starts a
+    /// cluster, because the seeds may still lead to one. `None`: this node was never in a cluster.
     async fn rejoin_without_seeds(&self, credentials: &Arc<Credentials>, me: &MemberInfo) -> Option<JoinResult> {
         let own = self.saved.as_ref()?.facts.id;
         loop {
@@ -266,8 +267,8 @@ impl ClusterSearch {
                     continue;
                 }
                 Ok((peer, answer)) => {
-                    // Let a restarted member start the cluster, rather than a new node. Its snapshot is useless in a
-                    // new cluster.
+                    // Let a restarted member start the cluster, rather than a new node. A new node would create a new
+                    // cluster, in which the member's snapshot is useless.
                     let is_returning = answer == Answer::Returning;
                     let found = match is_returning == own.is_some() {
                         true => SeedProbeResult::Seeker(peer.identity),
@@ -350,7 +351,7 @@ async fn ask_to_join(
     }
     match ask(addr, credentials, None, question).await.map_err(|error| error.to_string())?.1 {
         Answer::Welcome { facts, datagram_key, members } => {
-            // This node must be able to communicate with all members.
+            // Do not join if this node's settings forbid the address of any live member.
             let mut live = members.iter().filter(|entry| entry.dead_for_ms.is_none());
             live.try_for_each(|entry| credentials.check_peer_allowed(entry.info.addrs.bus.ip()))
                 .map_err(|no| no.to_string())?;

@@ -81,7 +81,7 @@ pub struct Options {
     pub me: MemberInfo,
     /// The cluster's name.
     pub cluster_name: String,
-    /// The secret of its members. May be empty.
+    /// The secret that the cluster's members share. May be empty.
     pub secret: String,
     /// Where to look for the cluster. Without any address this node starts one at once.
     pub search: ClusterSearch,
@@ -155,7 +155,7 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 /// The thread, and its channels.
 #[derive(Debug)]
 pub struct ClusterThreadHandles {
-    /// The part that other threads use.
+    /// The handle through which other threads use the cluster thread.
     pub net: ClusterNet,
     /// Control messages for the coordinator, each with its sender.
     pub control: mpsc::Receiver<(Identity, Control)>,
@@ -255,7 +255,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
                 () = keeper.run(credentials, view, absent_sender) => {}
             }
         });
-        // Tasks that others have spawned here may still block. They are not worth waiting for.
+        // Do not wait for blocking tasks that other modules have spawned on this runtime.
         runtime.shutdown_background();
     })?;
     Ok(ClusterThreadHandles { net, control, scripts, merges, runtime: handle, thread })

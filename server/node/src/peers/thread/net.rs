@@ -24,7 +24,8 @@ pub(super) enum DriverCommand {
 pub enum ClusterMergeStep {
     /// This node's cluster has to merge into the described cluster.
     Yield(ClusterDescription),
-    /// A node whose cluster merges into this one asks to delete the keys that it has changed, and awaits the answer.
+    /// A node whose cluster merges into this one has changed these keys, so their values here are outdated and must be
+    /// deleted. That node waits for the answer.
     Outdate(OutdatedKeys, oneshot::Sender<Answer>),
 }
 
@@ -48,7 +49,7 @@ pub enum JoinedAs {
     FounderAgain,
 }
 
-/// The cluster, as other threads use it. Cheap to clone.
+/// The handle through which other threads read the membership and send commands to the cluster thread. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterNet {
     /// The latest view.

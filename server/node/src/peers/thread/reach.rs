@@ -44,7 +44,7 @@ struct MemberReachability {
     identity: Identity,
     name: String,
     addr: SocketAddr,
-    /// Whether the last check has failed.
+    /// Whether the last check of the member's TCP reachability has failed.
     is_unreachable: bool,
     /// When the member last gossiped although it was unreachable.
     gossiped: Option<Instant>,
@@ -56,7 +56,8 @@ struct MemberReachability {
     copies: Option<(Instant, u32)>,
 }
 
-/// The reachability of all members. Bound: the view, and forgotten members that still gossip.
+/// Which members this node can reach by TCP. Bound: one entry per known member, and per forgotten member that still
+/// gossips.
 pub(super) struct Reachability {
     credentials: Arc<Credentials>,
     view: Arc<View>,

@@ -25,7 +25,7 @@ const NAME_SERVER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct ResolvedSeeds {
     /// The bus addresses, without duplicates.
     pub(super) addrs: Vec<SocketAddr>,
-    /// A text for each seed that has failed.
+    /// An error message for each seed that could not be resolved.
     pub(super) troubles: Vec<String>,
 }
 

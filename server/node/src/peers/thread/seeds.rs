@@ -20,8 +20,8 @@ const ROUNDS_BEFORE_BOOTSTRAP: u32 = 4;
 /// If former members neither reply nor refuse connections, this node cannot know whether they are alive. It then tries
 /// for this many rounds, of a second or more each, in case the network comes up later than the node.
 const ROUNDS_AWAITING_SILENT_MEMBERS: u32 = 8;
-/// For how many rounds of asking the seeds a restarted node leaves it to an older node to restart their cluster. Then
-/// it does so itself.
+/// For how many rounds of asking the seeds a restarted node waits for a node with a lower identity to restart their
+/// cluster. After that it restarts the cluster itself.
 const ROUNDS_AWAITING_OLDER_MEMBER: u32 = 16;
 
 /// An address where a member of the cluster may be.
@@ -83,7 +83,8 @@ pub enum SeedProbeResult {
     Seeker(Identity),
     /// This node was never in a cluster, but the seed was, and is about to restart that cluster.
     Former,
-    /// The connection was refused. Or the seed is ignored, because it was never in a cluster while this node was.
+    /// The connection was refused. Or the seed is ignored, because it was never in a cluster while this node was: a
+    /// former member takes precedence in starting the cluster.
     Nobody,
     /// No reply: there is no node, or the network is interrupted.
     Silence,
@@ -93,9 +94,9 @@ pub enum SeedProbeResult {
     Stranger,
 }
 
-/// Decides when this node starts the cluster. It does so if it is a seed, has the lowest identity of the reachable
-/// seeds, and none of them knows a cluster for some rounds. A former member of a cluster starts that one again, also if
-/// it is not a seed.
+/// Decides when this node starts a cluster. A new node does so if it is a seed, has the lowest identity of the
+/// reachable seeds, and no seed has reported a cluster for several rounds. A former member restarts its previous
+/// cluster, even if it is not a seed.
 #[derive(Debug, Default)]
 pub struct BootstrapDecider {
     rounds: u32,
@@ -104,7 +105,8 @@ pub struct BootstrapDecider {
 }
 
 impl BootstrapDecider {
-    /// `was_member`: the node was in a cluster before. Otherwise it waits for `nodes_expected`, itself included.
+    /// `was_member`: the node was in a cluster before. A node that was not starts no cluster until it has found
+    /// `nodes_expected` nodes, itself included.
     pub fn new(was_member: bool, nodes_expected: usize) -> Self {
         Self { rounds: 0, was_member, nodes_expected }
     }

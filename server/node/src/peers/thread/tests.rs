@@ -251,7 +251,7 @@ async fn forged_and_foreign_datagrams_are_dropped_and_counted() {
 async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seeds() {
     let first = start_node(1, "s", &[]);
     let (facts, shutdown) = (first.wait_until_joined().await, CancellationToken::new());
-    // The way to the first node is closed at first.
+    // The proxy does not listen yet, so the second node cannot reach the first.
     let proxy = tokio::net::TcpSocket::new_v4().unwrap();
     proxy.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let mut saved = SavedMember { info: first.me.clone(), seen_ms: rondache_system::clock::unix_ms() };

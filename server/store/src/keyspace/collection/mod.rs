@@ -192,7 +192,8 @@ impl<'s> Keyspace<'s> {
     /// The key holds another type.
     pub fn stream_or_insert(&mut self, key: &Key<'_>) -> Result<&mut Stream, WrongType> {
         let place = self.locate_and_touch(key).unwrap_or_else(|| {
-            // XGROUP CREATE can add a stream without `notify_change`.
+            // Invalidate the key's lease tokens here, because XGROUP CREATE can add a stream without calling
+            // `notify_change`, which normally does that.
             if self.is_shielding() {
                 self.invalidate_tokens(key);
             }

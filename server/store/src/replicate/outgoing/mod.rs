@@ -78,8 +78,8 @@ impl Backlog {
         (1..self.bytes() * 2).contains(&self.bytes_max.load(Ordering::Relaxed))
     }
 
-    /// Whether the backlog is over its limit, and a stream with `own` bytes is at least as long as the average.
-    /// `excused` bytes do not count towards the limit.
+    /// Whether a stream that holds `own` bytes must overflow: the backlog is over its limit, and that stream holds at
+    /// least the average. `excused` bytes do not count towards the limit.
     fn is_exceeded_by(&self, own: usize, excused: usize) -> bool {
         let bytes = self.bytes();
         (1..bytes.saturating_sub(excused)).contains(&self.bytes_max.load(Ordering::Relaxed))
@@ -142,7 +142,8 @@ pub struct Outgoing {
     pub session: u64,
     acked: AtomicU64,
     is_replica_full: AtomicBool,
-    /// Whether the replica's node has to compress before it can take more keys.
+    /// Whether the replica's node has to compress values before it can take more keys. Slot copies to it pause
+    /// meanwhile.
     pub is_replica_behind: AtomicBool,
     /// Lock order: after a shard. No other lock is taken while it is held.
     buffer: Mutex<SendBuffer>,
@@ -389,7 +390,7 @@ impl Outgoing {
         Poll::Pending
     }
 
-    /// Ends the sender's wait for more records.
+    /// Makes the sender send now, instead of waiting to batch more records.
     pub fn request_immediate_send(&self) {
         let mut buffer = self.buffer.lock();
         buffer.is_hurried = true;
@@ -633,7 +634,8 @@ impl SendBuffer {
         self.frames.back().is_some_and(|last| last.position > self.sent)
     }
 
-    /// Wakes the sender if it is in [`Outgoing::poll_urgent`], or has to ask for a delayed acknowledgement.
+    /// Wakes the sender if it waits in [`Outgoing::poll_urgent`], or if it must ask the replica for an acknowledgement
+    /// that the replica was allowed to delay.
     fn wake_batching_sender(&mut self) {
         if let Some(sender) = self.sender.take_if(|_| !self.is_asleep || self.is_ack_delayed) {
             sender.wake();

@@ -152,9 +152,9 @@ struct Extent {
     latitude: (f64, f64),
 }
 
-/// The map that scores divide: the square of the Web Mercator projection (EPSG:3857).
+/// The area that scores can encode: the square of the Web Mercator projection (EPSG:3857).
 const WEB_MERCATOR: Extent = Extent { longitude: (-180.0, 180.0), latitude: (-85.051_128_78, 85.051_128_78) };
-/// The map that standard geohash texts divide.
+/// The area that standard geohash texts can encode.
 const WHOLE_GLOBE: Extent = Extent { longitude: (-180.0, 180.0), latitude: (-90.0, 90.0) };
 
 impl Extent {

@@ -114,7 +114,7 @@ pub fn add_dense(hll: &mut [u8], element: &[u8]) -> Result<bool, HllError> {
     Ok(changed)
 }
 
-/// Raises one register to `value` if it is lower.
+/// Raises one register to `value` if the register is lower. Returns whether it changed.
 fn set(
     hll: &mut Vec<u8>,
     encoding: HllEncoding,

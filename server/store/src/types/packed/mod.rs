@@ -513,8 +513,8 @@ impl Packed {
         self.buf.0.reserve_exact(wanted - self.buf.len());
     }
 
-    /// Makes room at the front for at least `added` bytes, and for as many as the data has, so that pushes at the front
-    /// are amortised.
+    /// Makes room at the front for at least `added` bytes. A reallocation reserves as much as the elements take, up to
+    /// `MAX_FRONT_ROOM`, so that pushes at the front are amortised.
     #[cold]
     fn reserve_front(&mut self, added: usize) {
         if self.buf.is_thread_spare() && self.buf.len() + added <= self.buf.capacity() {

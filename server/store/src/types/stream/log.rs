@@ -13,8 +13,8 @@ use crate::types::{
 
 /// A new stream node preallocates as much as the previous one used, up to this size, so that it rarely reallocates.
 const NODE_PREALLOCATION_MAX: usize = 4096;
-/// Stream nodes never share longer field names. A dump repeats the names in each node, so it would be far larger than
-/// the stream.
+/// Field names that take more bytes than this are copied into each stream node instead of being shared. A dump repeats
+/// the names in each node, so with sharing it could be far larger than the stream in memory.
 const SHARED_NAMES_BYTES_MAX: usize = 1024;
 
 /// Entries with ascending ids.
@@ -125,8 +125,8 @@ impl Log {
             return false;
         }
         let shares_fields = self.nodes.back().is_some_and(|node| node.fields.is_shared_with(fields));
-        // Each stream node copies long names. It may grow to their size, so that the copies stay in proportion to the
-        // entries.
+        // Each stream node has its own copy of long field names. Let the node's entries take as many bytes as the
+        // names, so that the copies do not dominate the stream's memory.
         let has_long_names = fields.memory_usage() > SHARED_NAMES_BYTES_MAX;
         let limit = if has_long_names {
             ChunkLimit {

@@ -7,8 +7,8 @@
 //! | 0 | ms | seq | value | value | …                  an entry with the node's fields
 //! | n | ms | seq | field | value | field | value | …  an entry with n fields of its own
 //! ```
-//! The numbers have seven bits a byte, the lowest first. Each field and value is a cell: a length and as many bytes, or
-//! an integer whose text it is.
+//! The numbers are varints: seven bits per byte, the lowest first. Each field and value is a cell: either a length
+//! followed by that many bytes, or a binary integer that stands for its decimal text.
 
 use std::{ops::ControlFlow, sync::Arc};
 

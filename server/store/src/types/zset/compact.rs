@@ -103,7 +103,7 @@ impl CompactZSet {
         self.len -= 1;
     }
 
-    /// Calls `removed` for every member in `ranks`, then removes them.
+    /// Calls `removed` for every member in `ranks`, then removes them. Returns how many were removed.
     pub(super) fn remove_ranks(&mut self, ranks: std::ops::Range<usize>, mut removed: impl FnMut(&[u8], f64)) -> usize {
         let (mut entries, count) = (self.iter(), ranks.end.min(self.len).saturating_sub(ranks.start));
         entries.by_ref().take(ranks.start).for_each(drop);

@@ -49,7 +49,7 @@ pub enum Upserted {
     },
     /// The member had this score already.
     Unchanged,
-    /// `decide` returned `None`, or the score was NaN.
+    /// Nothing changed: the `decide` callback of `upsert` returned `None`, or the score was NaN.
     Refused,
 }
 
@@ -200,7 +200,7 @@ impl ZSet {
         self.range(0..self.len(), false)
     }
 
-    /// The entries at `ranks`, which count from the lowest in either direction; `descending` yields the highest first.
+    /// The entries at `ranks`, the highest first if `descending`. Rank 0 is always the lowest score.
     pub fn range(&self, ranks: Range<usize>, descending: bool) -> Iter<'_> {
         let end = ranks.end.min(self.len());
         let start = ranks.start.min(end);

@@ -4,15 +4,15 @@
 //! members. So every operation takes a [`OrderPosition`], which decides for each entry whether it is before that place
 //! in the order.
 //!
-//! A leaf fills one allocation class. An inner node stores the first entry and the size of each child, so that a search
-//! reads one leaf, and a rank is a sum on the way down.
+//! A leaf fills one allocator size class. An inner node stores the first entry and the entry count of each child. So a
+//! search reads only one leaf, and finds a rank by adding up the counts of the children that it skips.
 
-/// Entries in a leaf. With its length it takes 768 bytes, an allocation class without waste.
+/// The most entries in a leaf. With its length field a leaf then takes 768 bytes, exactly one allocator size class.
 const LEAF_CAPACITY: usize = 63;
 /// Children of an inner node.
 const INNER_CAPACITY: usize = 64;
 
-/// Entries in the leaves of a tree that is built from sorted entries. The rest is room for insertions.
+/// The most entries per leaf when a tree is built from sorted entries. The rest of each leaf is room for insertions.
 const BULK_LOAD_LEAF_LEN: usize = 48;
 
 /// A score and the id of the member that has it.
@@ -24,7 +24,7 @@ pub(super) struct ScoredId {
 
 /// A position between two entries of the order.
 pub(super) trait OrderPosition {
-    /// Whether an entry is before this position.
+    /// Whether this position comes after the entry with this score and id.
     fn is_after_entry(&self, score: f64, id: u32) -> bool;
 
     /// The number of entries of a sorted run that are before this position.
@@ -33,7 +33,7 @@ pub(super) trait OrderPosition {
     }
 }
 
-/// Any predicate that holds for a prefix of the order defines a position.
+/// A predicate that is true for the first entries and false for the rest defines the position between the two groups.
 impl<F: Fn(f64, u32) -> bool> OrderPosition for F {
     fn is_after_entry(&self, score: f64, id: u32) -> bool {
         self(score, id)
@@ -143,7 +143,7 @@ impl Tree {
         &self.root
     }
 
-    /// Adds an entry after those for which `before` holds.
+    /// Inserts an entry at the position `before`.
     pub(super) fn insert(&mut self, entry: ScoredId, before: &impl OrderPosition) {
         if let Some(right) = self.root.insert(entry, before) {
             let left = std::mem::replace(&mut self.root, Node::Inner(Box::default()));
@@ -154,7 +154,7 @@ impl Tree {
         }
     }
 
-    /// Removes the last entry for which `upto` holds. The predicate must include the entry itself.
+    /// Removes the entry just before the position `upto`. That entry must exist.
     pub(super) fn remove(&mut self, upto: &impl OrderPosition) {
         self.root.remove(upto);
         while let Node::Inner(root) = &mut self.root
@@ -165,12 +165,12 @@ impl Tree {
         }
     }
 
-    /// Replaces the id of the last entry for which `upto` holds.
+    /// Replaces the id of the entry just before the position `upto`.
     pub(super) fn replace_id(&mut self, upto: &impl OrderPosition, id: u32) {
         self.root.replace_id(upto, id);
     }
 
-    /// The number of entries for which `before` holds.
+    /// The number of entries that precede the position `before`.
     pub(super) fn partition_point(&self, before: &impl OrderPosition) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
@@ -383,12 +383,12 @@ impl InnerNode {
         (self.sizes.len(), below)
     }
 
-    /// The child to search or insert in: the last one whose first entry is before the place.
+    /// The index of the child to search or insert in: the last one whose first entry precedes the position `before`.
     fn child_for(&self, before: &impl OrderPosition) -> usize {
         before.count_entries_before(&self.scores, &self.ids).saturating_sub(1)
     }
 
-    /// The child that holds the last entry for which `upto` holds. The entry must exist.
+    /// The index of the child that holds the entry just before the position `upto`. That entry must exist.
     fn child_containing(&self, upto: &impl OrderPosition) -> usize {
         self.child_for(upto)
     }

@@ -111,8 +111,8 @@ fn parse_hex_f64(text: &[u8]) -> Option<f64> {
     if mantissa == 0 {
         return Some(if negative { -0.0 } else { 0.0 });
     }
-    // Scaling in two steps keeps the scale itself finite. The clamp does not change the result of exponents that are
-    // out of range anyway.
+    // Multiply by `2^exponent` in two steps, because that power alone may not fit a double even if the result does. The
+    // clamp is harmless: with an exponent beyond ±3000 the result is out of range anyway.
     let exponent = exponent.clamp(-3000, 3000) as i32;
     let half = exponent / 2;
     let value = mantissa as f64 * 2f64.powi(half) * 2f64.powi(exponent - half);
@@ -120,7 +120,7 @@ fn parse_hex_f64(text: &[u8]) -> Option<f64> {
     (value.is_finite() && value != 0.0).then_some(value)
 }
 
-/// Splits off the sign and the `0x` prefix.
+/// Returns whether the number is negative, and the text after its sign and `0x`. `None` if there is no `0x`.
 fn strip_sign_and_hex_prefix(text: &[u8]) -> Option<(bool, &[u8])> {
     let (negative, unsigned) = match text {
         [b'-', rest @ ..] => (true, rest),

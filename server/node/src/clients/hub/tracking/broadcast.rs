@@ -73,8 +73,8 @@ impl BcastPrefixes {
         }
         for (prefix, entry) in self.prefixes.lock().iter_mut() {
             if key.starts_with(prefix) {
-                // Merge with any earlier change of the key, so that a client that skips one of them (NOLOOP) still
-                // hears of the other.
+                // If different clients have changed the key, record no writer. Otherwise a NOLOOP client would skip the
+                // invalidation as its own, and miss the other client's change.
                 let known = entry.changed.entry(key.into()).or_insert(change);
                 known.origin = if known.origin == change.origin { change.origin } else { 0 };
                 known.is_local |= change.is_local;

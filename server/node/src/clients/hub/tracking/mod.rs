@@ -53,7 +53,7 @@ pub struct TrackingState {
 }
 
 impl TrackingState {
-    /// Whether keys that are read now must be recorded.
+    /// Whether the keys that the current command reads must be tracked, given BCAST, OPTIN, OPTOUT and CLIENT CACHING.
     #[must_use]
     pub fn records_reads(&self) -> bool {
         let options = &self.tracker.options;
@@ -176,14 +176,14 @@ impl Tracking {
         id != 0
     }
 
-    /// Records that another node may report reads. If its link breaks, reports can be lost, so clients may cache keys
-    /// that the table lacks.
+    /// Records that other nodes may report which keys this node's clients have read. A broken link can lose such
+    /// reports, so an empty table no longer proves that clients have cached nothing.
     pub fn expect_remote_read_reports(&self) {
         self.expects_reads.store(true, Ordering::Relaxed);
     }
 
-    /// Sends invalidations for a change of `key` by `origin` (0: by no client), also to other nodes. The key's shard
-    /// must be locked.
+    /// Sends invalidations for `key` to this node's clients and to other nodes. `origin` is the id of the client that
+    /// changed the key, or 0 if no client did. The key's shard must be locked.
     pub(super) fn invalidate(&self, origin: u64, key: &[u8]) {
         if !self.followers.is_empty() {
             self.followers.send(match self.writers.remote_client_for(origin) {
@@ -402,13 +402,13 @@ pub const LOCAL_ORIGIN_ID: u64 = 0;
 
 /// Translates between cluster-wide client ids and this node's own client ids.
 ///
-/// Bound: one entry for each running or blocked request of such a client, and one origin per worker.
+/// Bound: one entry for each running or blocked request of another node's NOLOOP client, and one id per worker.
 #[derive(Debug, Default)]
 struct ClientIdMap {
     len: AtomicUsize,
     /// Clients of other nodes, by the local client id under which their writes run.
     remote_by_local_id: DashMap<u64, GlobalClientId>,
-    /// The origin ids of this node's workers.
+    /// The ids by which other nodes know this node's workers.
     origins: RwLock<Vec<u64>>,
 }
 
@@ -437,7 +437,7 @@ impl ClientIdMap {
         self.origins.write().push(origin);
     }
 
-    /// The id of a client of this node. 0 if it belongs to another node.
+    /// Converts a cluster-wide client id to this node's client id. Returns 0 for a client of another node.
     fn local_client_id(&self, (origin, client): GlobalClientId) -> u64 {
         if origin == LOCAL_ORIGIN_ID || self.origins.read().contains(&origin) { client } else { 0 }
     }
