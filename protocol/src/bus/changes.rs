@@ -106,6 +106,20 @@ pub struct ChangeList {
 }
 
 impl ChangeList {
+    /// The list that a node keeps after it has dropped the slot's data: only the changes that outdate values. It counts
+    /// as incomplete, so that no owner tries a partial resync.
+    #[must_use]
+    pub fn without_data(&self) -> Self {
+        let changes = self.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()).collect();
+        Self { history: self.history.clone(), at: self.at, complete_from: u64::MAX, changes }
+    }
+
+    /// Whether the list was made by [`Self::without_data`].
+    #[must_use]
+    pub fn is_without_data(&self) -> bool {
+        self.complete_from == u64::MAX
+    }
+
     /// The count of effects up to which both nodes had the same data. `None`: they share no history.
     #[must_use]
     pub fn fork_seq(&self, other: &Self) -> Option<u64> {

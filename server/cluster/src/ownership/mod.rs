@@ -500,9 +500,9 @@ impl Step<'_> {
                 }
                 self.on_rival_report(from, &report, mine.is_some() && self.context.is_alive(&from));
                 if let Some((theirs, mine)) = report.changes.zip(mine) {
-                    match report.held.data.has_own_changes() {
-                        true => self.admit_returning_node(from, &report.row, theirs, &mine),
-                        false => self.merge_retold_changes(from, theirs, &mine),
+                    match theirs.is_without_data() {
+                        false => self.admit_returning_node(from, &report.row, theirs, &mine),
+                        true => self.merge_retold_changes(from, theirs, &mine),
                     }
                 }
             }

@@ -27,11 +27,7 @@ pub(super) struct ToldChanges {
 impl ToldChanges {
     /// Stores those changes of `sent` that make older values on other nodes stale. Returns `None` if there are none.
     pub(super) fn keep(sent: &ChangeList, owner: Identity, kept_at_ms: u64) -> Option<Box<Self>> {
-        let changes =
-            Vec::from_iter(sent.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()));
-        // Mark the list as incomplete (`complete_from`), so that an owner that runs version 0.1 does not try a partial
-        // resync from it.
-        let list = ChangeList { history: sent.history.clone(), at: sent.at, complete_from: u64::MAX, changes };
+        let list = sent.without_data();
         (!list.changes.is_empty()).then(|| Box::new(Self { owner, list: Arc::new(list), kept_at_ms }))
     }
 

@@ -174,7 +174,9 @@ impl Shard {
         let may_grow = capacity + more <= CHANGE_LIST_CAPACITY_MAX
             && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
         if capacity > 0 && !may_grow {
-            if has_room(distinct_keys_at_least(&slots.changes)) {
+            // The longest lists come from one busy slot. With too many keys it overflows whether or not repeats go first.
+            let has_several_slots = slots.changes.iter().any(|change| change.slot != slots.changes[0].slot);
+            if has_several_slots || has_room(distinct_keys_at_least(&slots.changes)) {
                 dedup_changes(&mut slots.changes);
             }
             if !has_room(slots.changes.len()) {
@@ -482,7 +484,7 @@ impl SlotControl<'_> {
         let missing = theirs.changes_missing_from(&mine).filter(counts).map(|change| (change, seq));
         // Also re-add the changes from before the two nodes diverged, if this node's list has lost them. A third node
         // may still lack them.
-        let forgotten_until = mine.fork_seq(theirs).min(Some(mine.complete_from));
+        let forgotten_until = mine.fork_seq(theirs).min(theirs.is_without_data().then_some(mine.complete_from));
         let forgotten =
             theirs.changes.iter().map(|change| (change, change.seq)).filter(|(_, seq)| Some(*seq) <= forgotten_until);
         for (change, seq) in forgotten.chain(missing).filter(|(change, _)| change.kind.outdates_earlier_value()) {
