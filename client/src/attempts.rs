@@ -37,7 +37,7 @@ pub(crate) struct Attempts {
     asking: bool,
     /// Set after repeated redirections. The next attempt goes to a node's main port, which forwards the command to the
     /// owner instead of replying with MOVED.
-    through_entry: bool,
+    retries_via_main_port: bool,
     /// The node at which the last attempt failed. The next attempt prefers another node.
     avoid: Option<HostPort>,
     /// The first error after which the command may have been executed.
@@ -62,17 +62,19 @@ impl Attempts {
         if let Some(target) = self.target.take() {
             return Some(target);
         }
-        if std::mem::take(&mut self.through_entry) {
+        if std::mem::take(&mut self.retries_via_main_port) {
             return topology.next_entry_node(None).cloned();
         }
         let owner = slot.and_then(|slot| topology.owner(slot));
         match (owner, &self.avoid) {
             // Use the owner unless its circuit breaker is open and another node can forward the request.
-            (Some(owner), None) if !topology.entries_forward || !owner.is_blocked_by_breaker() => Some(owner.clone()),
+            (Some(owner), None) if !topology.entry_nodes_forward || !owner.is_blocked_by_breaker() => {
+                Some(owner.clone())
+            }
             (Some(owner), None) => topology.next_entry_node(topology.main_addr_of(&owner.addr).as_ref()).cloned(),
             // Use the owner unless the last attempt failed there. If no other node can forward the request, try the
             // failed owner again from the second retry on.
-            (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entries_forward && self.retries > 1 => {
+            (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entry_nodes_forward && self.retries > 1 => {
                 Some(owner.clone())
             }
             (_, avoid) => {
@@ -117,9 +119,9 @@ impl Attempts {
         }
         inner.refresher.request();
         self.retries += 1;
-        let through_entry =
+        let retries_via_main_port =
             slot.is_some() || matches!(error, ClientError::NotSent { .. } | ClientError::Timeout { .. });
-        self.avoid = through_entry.then(|| link.addr.clone());
+        self.avoid = retries_via_main_port.then(|| link.addr.clone());
         // Make the first retry at once, unless the node replied with an error: such a condition needs time to pass.
         let at_once = self.retries == 1 && !matches!(error, ClientError::Server(_));
         Ok(if at_once { Duration::ZERO } else { BACKOFF.delay(self.retries - 1, &mut fastrand::Rng::new()) })
@@ -146,8 +148,8 @@ impl Attempts {
             inner.refresher.request();
         }
         self.avoid = None;
-        if self.redirects > REDIRECTS_WITHOUT_BACKOFF && inner.with_topology(|topology| topology.entries_forward) {
-            self.through_entry = true;
+        if self.redirects > REDIRECTS_WITHOUT_BACKOFF && inner.with_topology(|topology| topology.entry_nodes_forward) {
+            self.retries_via_main_port = true;
             return Ok(Duration::ZERO);
         }
         self.target = Some(inner.registry.link(&seed));

@@ -73,7 +73,7 @@ impl Inner {
                 let hedge = || {
                     let second = self.selector.choose_other(&candidates, chosen, &mut rng)?;
                     let link = links.get(second)?;
-                    link.metrics.hedged();
+                    link.metrics.count_hedged_read();
                     Some(self.read_from_node(link, cmd, Instant::now(), deadline))
                 };
                 let raced = hedger.race(hedger.delay(&first.load), read, hedge).await;

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The shortest time between two refreshes, so that many redirections cause only one.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
+const TOPOLOGY_REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// If a node does not reply within this time, the next one is asked too.
 const ASK_NEXT_NODE_AFTER: Duration = Duration::from_millis(150);
 
@@ -87,7 +87,7 @@ impl Inner {
 
     /// Starts the task that keeps the topology up to date, unless it is running.
     pub(crate) fn start_refreshing(self: &Arc<Self>) -> Result<(), ClientError> {
-        if self.refresher.runs.swap(true, Ordering::AcqRel) {
+        if self.refresher.is_task_running.swap(true, Ordering::AcqRel) {
             return Ok(());
         }
         let task = RefreshTask(Arc::downgrade(self));
@@ -115,7 +115,7 @@ impl RefreshTask {
                     // The interval varies by a quarter, so that clients which started together do not refresh together.
                     pause = interval.mul_f64(0.75 + fastrand::f64() / 2.0);
                     drop(inner);
-                    sleep(INTERVAL_MIN).await;
+                    sleep(TOPOLOGY_REFRESH_INTERVAL_MIN).await;
                 }
                 Err(error) => {
                     inner.on_refresh_failed(&error);
@@ -132,7 +132,7 @@ impl RefreshTask {
 impl Drop for RefreshTask {
     fn drop(&mut self) {
         if let Some(inner) = self.0.upgrade() {
-            inner.refresher.runs.store(false, Ordering::Release);
+            inner.refresher.is_task_running.store(false, Ordering::Release);
             inner.on_refresh_task_ended();
         }
     }
@@ -262,14 +262,14 @@ fn build_topology(inner: &Inner, learnt: SlotsReply, node: Arc<NodeLink>) -> Top
     };
     let seeds = || inner.config.seeds.iter();
     let listed = || ranges.iter().flat_map(|range| [&range.owner].into_iter().chain(&range.replicas));
-    let entries_forward = inner.update_has_main_ports(listed().any(|node| node.main_port.is_some()));
+    let entry_nodes_forward = inner.update_has_main_ports(listed().any(|node| node.main_port.is_some()));
     let mut entries: Vec<Arc<NodeLink>> = Vec::new();
     let mut add = |seed: HostPort| {
         if !entries.iter().any(|known| known.addr == seed) {
             entries.push(inner.registry.link(&seed));
         }
     };
-    if entries_forward {
+    if entry_nodes_forward {
         let is_listed = |seed: &HostPort| listed().any(|node| node.addr.port == seed.port);
         seeds().filter(|seed| !is_listed(seed)).cloned().for_each(&mut add);
         listed().filter_map(ListedNode::main_addr).for_each(&mut add);
@@ -279,5 +279,5 @@ fn build_topology(inner: &Inner, learnt: SlotsReply, node: Arc<NodeLink>) -> Top
             add(node.addr.clone());
         }
     }
-    Topology::cluster(&ranges, entries, entries_forward, |seed| inner.registry.link(seed))
+    Topology::cluster(&ranges, entries, entry_nodes_forward, |seed| inner.registry.link(seed))
 }

@@ -174,7 +174,7 @@ impl ScanCursor {
             inner.wait_until_ready(until).await?;
             let topology = inner.topology();
             // A Rondache node scans the whole cluster. Other nodes scan only their own keys.
-            let own_keys_only = topology.is_cluster && !topology.entries_forward;
+            let own_keys_only = topology.is_cluster && !topology.entry_nodes_forward;
             self.nodes = if own_keys_only { NodesToScan::Each(topology.all_owners().into()) } else { NodesToScan::Any };
         }
         let NodesToScan::Each(nodes) = &self.nodes else {

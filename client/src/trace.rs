@@ -135,7 +135,7 @@ fn batch_size(commands: usize) -> Option<usize> {
 
 async fn run_in_span<T>(span: Span, work: impl Future<Output = T>, judge: impl FnOnce(&T, &mut SpanFinisher)) -> T {
     let progress = Arc::<CallAttempts>::default();
-    let mut ending = SpanFinisher { span: span.clone(), progress: progress.clone(), is_told: false };
+    let mut ending = SpanFinisher { span: span.clone(), progress: progress.clone(), is_outcome_recorded: false };
     let result = CURRENT_CALL.scope(progress, work).instrument(span).await;
     judge(&result, &mut ending);
     result
@@ -145,19 +145,19 @@ async fn run_in_span<T>(span: Span, work: impl Future<Output = T>, judge: impl F
 struct SpanFinisher {
     span: Span,
     progress: Arc<CallAttempts>,
-    is_told: bool,
+    is_outcome_recorded: bool,
 }
 
 impl SpanFinisher {
     fn record_outcome(&mut self, error: Option<&ClientError>) {
-        self.is_told = true;
+        self.is_outcome_recorded = true;
         let Some(error) = error else {
             self.span.record("outcome", "ok");
             return;
         };
         self.span.record("outcome", tracing::field::display(error));
         self.span.record("otel.status_code", "ERROR");
-        self.span.record("error.type", error.code().unwrap_or_else(|| kind_of(error)));
+        self.span.record("error.type", error.code().unwrap_or_else(|| error_kind_name(error)));
         if let Some(code) = error.code() {
             self.span.record("db.response.status_code", code);
         }
@@ -166,7 +166,7 @@ impl SpanFinisher {
 
 impl Drop for SpanFinisher {
     fn drop(&mut self) {
-        if !self.is_told {
+        if !self.is_outcome_recorded {
             self.span.record("outcome", "cancelled");
         }
         self.span.record("attempts", self.progress.attempts.load(Ordering::Relaxed));
@@ -180,7 +180,7 @@ impl Drop for SpanFinisher {
 }
 
 /// Returns a short name for the kind of error, for the span's field `error.type`.
-fn kind_of(error: &ClientError) -> &'static str {
+fn error_kind_name(error: &ClientError) -> &'static str {
     match error {
         ClientError::Config(_) => "config",
         ClientError::Request(_) => "request",

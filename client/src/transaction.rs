@@ -128,7 +128,7 @@ impl Inner {
             KeySlots::None => Ok(None),
             KeySlots::One(slot) => Ok(Some(slot)),
             // A Rondache node splits the transaction by slots.
-            KeySlots::Several if self.with_topology(|topology| topology.entries_forward) => Ok(None),
+            KeySlots::Several if self.with_topology(|topology| topology.entry_nodes_forward) => Ok(None),
             KeySlots::Several => Err(RequestError::CrossSlot("a transaction".into()).into()),
         }
     }

@@ -52,7 +52,7 @@ fn fill_at_compression_pace(nodes: &mut [NodeProcess], count: u32) {
     }
 }
 
-fn assert_has_all(node: &NodeProcess, count: u32) {
+fn assert_all_values_intact(node: &NodeProcess, count: u32) {
     let found =
         pipeline_for_keys::<Option<String>>(&mut node.connect(), 0..count, |key| Cmd::get(format!("user:{key}")));
     assert_eq!((0..count).zip(found).filter(|(key, value)| *value != Some(compressible_value(*key))).count(), 0);
@@ -65,7 +65,7 @@ fn node_holds_more_than_its_memory_also_after_a_restart_and_forgets_it_at_flusha
     let mut nodes = [NodeProcess::start_standalone(&arguments)];
     fill_at_compression_pace(&mut nodes, 55_000);
     let [mut node] = nodes;
-    assert_has_all(&node, 55_000);
+    assert_all_values_intact(&node, 55_000);
     assert!(info_number(&node, "compression_saved_bytes") > 32 * MIB);
 
     call::<()>(&mut node.connect(), "SAVE");
@@ -73,7 +73,7 @@ fn node_holds_more_than_its_memory_also_after_a_restart_and_forgets_it_at_flusha
     node.start_again(&arguments.map(String::from));
     node.wait_ready();
     node.wait_until("has loaded its keys", |node| info_number(node, "loading") == 0);
-    assert_has_all(&node, 55_000);
+    assert_all_values_intact(&node, 55_000);
 
     call::<()>(&mut node.connect(), "FLUSHALL");
     node.wait_until("has no dictionary", |node| info_number(node, "compression_dictionaries") == 0);
@@ -108,10 +108,10 @@ fn compressed_keys_survive_a_join_and_a_death() {
     cluster.wait_settled(3);
     assert!(info_number(&cluster.nodes[2], "compressed_values") > 0);
     assert!(cluster.nodes[2].admin_get("/metrics").expect("metrics").1.contains("rondache_compression_saved_bytes "));
-    assert_has_all(&cluster.nodes[2], 60_000);
+    assert_all_values_intact(&cluster.nodes[2], 60_000);
     cluster.nodes[0].kill();
     cluster.nodes[2].wait_settled(2);
-    assert_has_all(&cluster.nodes[2], 60_000);
+    assert_all_values_intact(&cluster.nodes[2], 60_000);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn lower_limit_is_reached_by_compression_and_changes_then_evict() {
     assert_eq!(info_number(&node, "compressed_values"), 0);
     call::<()>(&mut node.connect(), "CONFIG SET maxmemory 40mb");
     node.wait_until("is within its new limit", |node| info_number(node, "used_memory") < 40 * MIB);
-    assert_has_all(&node, 50_000);
+    assert_all_values_intact(&node, 50_000);
 
     pipeline_for_keys::<()>(&mut node.connect(), 0..50_000, |key| Cmd::append(format!("user:{key}"), "!"));
     assert!(info_number(&node, "evicted_keys") > 0 && info_number(&node, "used_memory") < 41 * MIB);

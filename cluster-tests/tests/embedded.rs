@@ -35,7 +35,7 @@ async fn write_keys(client: &Client, prefix: &str) {
     }
 }
 
-async fn assert_all_there(client: &Client, prefix: &str) {
+async fn assert_all_keys_readable(client: &Client, prefix: &str) {
     for number in 0..KEYS {
         let found = client.get::<Option<u32>>(format!("{prefix}:{number}")).await.expect("GET");
         assert_eq!(found, Some(number), "{prefix}:{number}");
@@ -58,8 +58,8 @@ async fn embedded_client_uses_the_network_only_for_other_nodes_keys() {
     let inside = embedded_client(&node).await;
     wait_until("the client to know all nodes", || inside.nodes().len() == 3).await;
     write_keys(&inside, "inside").await;
-    assert_all_there(&inside, "outside").await;
-    assert_all_there(&outside, "inside").await;
+    assert_all_keys_readable(&inside, "outside").await;
+    assert_all_keys_readable(&outside, "inside").await;
     let own = node.redirect_addrs()[0].to_string();
     let sent = requests_per_node(&inside);
     assert!(sent.iter().all(|(addr, requests)| *addr != own || *requests == 0), "{own}: {sent:?}");
@@ -85,7 +85,7 @@ async fn death_of_another_node_causes_no_error_in_the_service() {
     wait_until("the client to know of the death", || inside.nodes().len() == 2).await;
     load.wait_for_more_calls().await;
     load.stop().await.assert_no_errors();
-    assert_all_there(&inside, "k").await;
+    assert_all_keys_readable(&inside, "k").await;
     node.shutdown();
     tokio::task::spawn_blocking(|| node.wait()).await.expect("no panic");
 }
@@ -100,5 +100,5 @@ async fn stopping_service_hands_its_slots_over() {
     node.shutdown();
     tokio::task::spawn_blocking(|| node.wait()).await.expect("no panic");
     cluster.wait_settled(2);
-    assert_all_there(&client_of(cluster.nodes[0].addr()).await, "k").await;
+    assert_all_keys_readable(&client_of(cluster.nodes[0].addr()).await, "k").await;
 }

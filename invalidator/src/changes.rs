@@ -11,11 +11,11 @@ use crate::{
     metrics,
     pgoutput::{Event, Tuple, decode},
     template::Template,
-    visibility::{Commits, await_snapshot},
+    visibility::{Commits, wait_for_transactions_to_end},
 };
 
 /// A batch ends when it reaches this size, or as soon as the stream pauses.
-const BATCH_BYTES: usize = 16 << 10;
+const BATCH_TARGET_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
 pub(crate) struct Batch<'a> {
@@ -101,7 +101,7 @@ impl<'a> ChangeStream<'a> {
                     oids.iter().try_for_each(|oid| self.add_changed_rows(&mut batch, *oid, None))?
                 }
             }
-            if batch.keys.len() >= BATCH_BYTES || !self.stream.has_message() {
+            if batch.keys.len() >= BATCH_TARGET_BYTES || !self.stream.has_message() {
                 batch.keys.shrink_to_fit();
                 return Ok(batch);
             }
@@ -132,7 +132,8 @@ impl<'a> ChangeStream<'a> {
         let mut tables = self.configured_tables_of(oid).await?;
         if tables.is_empty() {
             // The current transaction may have created the partition. Wait until it is visible, and look again.
-            await_snapshot(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice()).await?;
+            wait_for_transactions_to_end(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice())
+                .await?;
             tables = self.configured_tables_of(oid).await?;
         }
         // Ignore an unconfigured table only if it still has this name and is published. PostgreSQL's catalog is newer

@@ -17,7 +17,7 @@ pub(crate) struct Findings {
     /// Whether some changes are missing from the replication stream.
     pub(crate) has_gap: bool,
     /// Whether a table has a problem that the script cannot fix.
-    has_wrong_table: bool,
+    has_unfixable_table: bool,
     /// The configured tables, each as its SQL name and its OID.
     pub(crate) tables: Vec<[String; 2]>,
     /// The partitions and child tables of the configured tables.
@@ -37,7 +37,7 @@ impl Findings {
 
     fn add_unfixable_problem(&mut self, problem: String) {
         self.add_sql_comment(&problem);
-        self.has_wrong_table = true;
+        self.has_unfixable_table = true;
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
         }
     }
     // Publish the tables last, because UPDATE fails on a published table without a replica identity.
-    if findings.has_gap && !findings.has_wrong_table {
+    if findings.has_gap && !findings.has_unfixable_table {
         let tables = Vec::from_iter(findings.tables.iter().map(|[name, _]| name.as_str())).join(", ");
         findings.add_sql_comment("The publication must have all changes of the tables.");
         findings.script.extend(found.first().map(|_| format!("DROP PUBLICATION \"{publication}\";")));

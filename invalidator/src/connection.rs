@@ -34,7 +34,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the server. Longer than `statement_timeout`, so that a live server cancels a slow statement
 /// first.
 const READ_TIMEOUT: Duration = Duration::from_secs(70);
-const READ_BYTES: usize = 64 << 10;
+const READ_RESERVE_BYTES: usize = 64 << 10;
 const SESSION_SETTINGS: [(&str, &str); 13] = [
     ("application_name", APPLICATION_NAME),
     ("statement_timeout", "60s"),
@@ -201,7 +201,7 @@ impl Reader {
                     Some(message) => return Ok(message),
                 },
                 None => {
-                    self.buffer.reserve(READ_BYTES);
+                    self.buffer.reserve(READ_RESERVE_BYTES);
                     let read = timeout(READ_TIMEOUT, self.socket.read_buf(&mut self.buffer));
                     if read.await.map_err(io::Error::from)?? == 0 {
                         return Err(io::Error::other("the server has closed it").into());

@@ -16,7 +16,7 @@ impl TryFrom<String> for Template {
     type Error = &'static str;
 
     fn try_from(source: String) -> Result<Self, Self::Error> {
-        const BRACES: &str = "write a column as {name}, and a brace as {{ or }}";
+        const BRACE_SYNTAX_HINT: &str = "write a column as {name}, and a brace as {{ or }}";
         let mut template = Self { head: String::new(), tail: Vec::new() };
         let mut rest = source.chars();
         while let Some(letter) = rest.next() {
@@ -26,11 +26,11 @@ impl TryFrom<String> for Template {
                 '{' => {
                     let parts = rest.as_str().split_once('}');
                     let (name, after) =
-                        parts.filter(|(name, _)| !name.is_empty() && !name.contains('{')).ok_or(BRACES)?;
+                        parts.filter(|(name, _)| !name.is_empty() && !name.contains('{')).ok_or(BRACE_SYNTAX_HINT)?;
                     template.tail.push((name.to_owned(), String::new()));
                     rest = after.chars();
                 }
-                '}' => return Err(BRACES),
+                '}' => return Err(BRACE_SYNTAX_HINT),
                 '\0' => return Err("remove the NUL from this key"),
                 _ => text.push(letter),
             }

@@ -42,7 +42,7 @@ impl Snapshot {
 }
 
 /// Returns the first snapshot in which these transactions have ended.
-pub(crate) async fn await_snapshot(primary: &mut Connection, xids: &[u32]) -> Result<Snapshot> {
+pub(crate) async fn wait_for_transactions_to_end(primary: &mut Connection, xids: &[u32]) -> Result<Snapshot> {
     loop {
         let [text] = primary.query_row("SELECT pg_current_snapshot()").await?;
         let snapshot = Snapshot::parse(&text)?;
@@ -88,7 +88,7 @@ pub(crate) struct CommitVisibility<'a> {
 impl<'a> CommitVisibility<'a> {
     pub(crate) async fn new(config: &'a PostgresConfig) -> Result<Self> {
         let mut primary = Connection::open(config, &config.host).await?;
-        let snapshot = await_snapshot(&mut primary, &[]).await?;
+        let snapshot = wait_for_transactions_to_end(&mut primary, &[]).await?;
         Ok(Self { config, primary, snapshot, standbys: Standby::all_configured(config) })
     }
 
@@ -111,7 +111,7 @@ impl<'a> CommitVisibility<'a> {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        self.snapshot = await_snapshot(&mut self.primary, &commits.xids).await?;
+        self.snapshot = wait_for_transactions_to_end(&mut self.primary, &commits.xids).await?;
         Ok(())
     }
 }

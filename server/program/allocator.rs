@@ -109,7 +109,7 @@ impl DefragHints for Jemalloc {
         is_worthwhile && !is_next && 2 * slab.free * slab.all_blocks >= slab.all_free * slab.blocks
     }
 
-    fn allocate_beside(&self, block: *const u8) {
+    fn use_arena_of(&self, block: *const u8) {
         // SAFETY: `ARENA_OF_BLOCK` accepts any address and returns an arena's index, which is the input of
         // `THREAD_ARENA`.
         unsafe {

@@ -42,7 +42,7 @@ const EXIT_INTERRUPTED: i32 = 130;
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    resolve_without_plugins();
+    disable_nss_host_plugins();
     let invocation = match cli::parse(env::args_os(), env::vars_os()) {
         Ok(invocation) => invocation,
         Err(ConfigError::Usage(usage)) => usage.exit(),
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
 /// which belong to the machine's own glibc, and may crash with it.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "glibc's own interface")]
-fn resolve_without_plugins() {
+fn disable_nss_host_plugins() {
     unsafe extern "C" {
         fn __nss_configure_lookup(database: *const libc::c_char, services: *const libc::c_char) -> libc::c_int;
     }

@@ -59,7 +59,7 @@ pub fn reset_collections(client: &mut Client, mix: &Mix, config: &GeneratorConfi
         }
     }
     if mix.operations().any(|operation| matches!(operation, Operation::Xrange(_) | Operation::Consume)) {
-        fill_queue(client)?;
+        fill_consumer_stream(client)?;
     }
     if mix.operations().any(|operation| operation == Operation::Limiter) {
         client.call_ok(&["SCRIPT", "LOAD", RATE_LIMITER_SCRIPT])?;
@@ -67,7 +67,7 @@ pub fn reset_collections(client: &mut Client, mix: &Mix, config: &GeneratorConfi
     Ok(())
 }
 
-fn fill_queue(client: &mut Client) -> Result<()> {
+fn fill_consumer_stream(client: &mut Client) -> Result<()> {
     const BATCH: usize = 1000;
     for first in (1..=PENDING_ENTRIES + QUEUE_ENTRIES).step_by(BATCH) {
         let mut requests = Vec::new();

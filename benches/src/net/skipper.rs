@@ -44,7 +44,7 @@ enum State {
 pub struct ReplySkipper {
     state: State,
     /// Elements that are missing before the current top-level reply is complete; 0 between replies.
-    owed: u64,
+    missing_elements: u64,
     /// The current top-level frame is a push message, which is not a reply to a request.
     push: bool,
     null: bool,
@@ -61,7 +61,7 @@ impl Default for ReplySkipper {
 impl ReplySkipper {
     /// A skipper at the start of a stream.
     pub fn new() -> Self {
-        Self { state: State::Type, owed: 0, push: false, null: false, failed: false, error: Vec::new() }
+        Self { state: State::Type, missing_elements: 0, push: false, null: false, failed: false, error: Vec::new() }
     }
 
     /// Consumes `bytes` and calls `on_reply` for every top-level reply that they complete.
@@ -137,8 +137,8 @@ impl ReplySkipper {
     }
 
     fn begin_element(&mut self, kind: u8) -> Result<()> {
-        if self.owed == 0 {
-            self.owed = 1;
+        if self.missing_elements == 0 {
+            self.missing_elements = 1;
             self.null = false;
             self.failed = false;
             self.push = kind == b'>';
@@ -146,7 +146,7 @@ impl ReplySkipper {
         self.state = match kind {
             b'+' | b':' | b',' | b'#' | b'(' => State::Line,
             b'_' => {
-                self.null |= self.owed == 1;
+                self.null |= self.missing_elements == 1;
                 State::Line
             }
             b'-' => {
@@ -182,7 +182,7 @@ impl ReplySkipper {
             }
             b'\r' => {}
             b'\n' if negative => {
-                self.null |= self.owed == 1;
+                self.null |= self.missing_elements == 1;
                 self.element_done(on_reply);
             }
             b'\n' => self.on_length_parsed(kind, value, on_reply),
@@ -202,15 +202,15 @@ impl ReplySkipper {
             }
             // An attribute precedes the reply that it describes and does not count as an element.
             b'|' => {
-                self.owed += 2 * value;
+                self.missing_elements += 2 * value;
                 self.state = State::Type;
             }
             b'%' => {
-                self.owed += 2 * value;
+                self.missing_elements += 2 * value;
                 self.element_done(on_reply);
             }
             _ => {
-                self.owed += value;
+                self.missing_elements += value;
                 self.element_done(on_reply);
             }
         }
@@ -237,8 +237,8 @@ impl ReplySkipper {
 
     fn element_done(&mut self, on_reply: &mut impl FnMut(Reply<'_>)) {
         self.state = State::Type;
-        self.owed -= 1;
-        if self.owed > 0 || self.push {
+        self.missing_elements -= 1;
+        if self.missing_elements > 0 || self.push {
             return;
         }
         on_reply(if self.failed {

@@ -24,10 +24,10 @@ pub struct S3Fifo {
     entries: HashMap<u64, u8>,
     small: VecDeque<u64>,
     main: VecDeque<u64>,
-    /// Evicted keys, oldest first, each with a sequence number. A pair is obsolete unless `ghost_turns` has it too.
+    /// Evicted keys, oldest first, each with a sequence number. A pair is obsolete unless `ghost_sequence_by_key` has it too.
     ghosts: VecDeque<(u64, u64)>,
-    ghost_turns: HashMap<u64, u64>,
-    next_turn: u64,
+    ghost_sequence_by_key: HashMap<u64, u64>,
+    next_ghost_sequence: u64,
 }
 
 impl S3Fifo {
@@ -43,8 +43,8 @@ impl S3Fifo {
             small: VecDeque::new(),
             main: VecDeque::new(),
             ghosts: VecDeque::new(),
-            ghost_turns: HashMap::new(),
-            next_turn: 0,
+            ghost_sequence_by_key: HashMap::new(),
+            next_ghost_sequence: 0,
         }
     }
 
@@ -52,7 +52,7 @@ impl S3Fifo {
         while self.entries.len() >= self.entries_max {
             self.evict();
         }
-        let seen_lately = self.ghost_turns.remove(&key).is_some();
+        let seen_lately = self.ghost_sequence_by_key.remove(&key).is_some();
         self.entries.insert(key, 0);
         if seen_lately {
             self.main.push_back(key);
@@ -103,15 +103,15 @@ impl S3Fifo {
     }
 
     fn add_ghost(&mut self, key: u64) {
-        self.ghost_turns.insert(key, self.next_turn);
-        self.ghosts.push_back((key, self.next_turn));
-        self.next_turn += 1;
-        while self.ghost_turns.len() > self.ghosts_max {
+        self.ghost_sequence_by_key.insert(key, self.next_ghost_sequence);
+        self.ghosts.push_back((key, self.next_ghost_sequence));
+        self.next_ghost_sequence += 1;
+        while self.ghost_sequence_by_key.len() > self.ghosts_max {
             let Some((old, turn)) = self.ghosts.pop_front() else {
                 return;
             };
-            if self.ghost_turns.get(&old) == Some(&turn) {
-                self.ghost_turns.remove(&old);
+            if self.ghost_sequence_by_key.get(&old) == Some(&turn) {
+                self.ghost_sequence_by_key.remove(&old);
             }
         }
     }
@@ -164,7 +164,7 @@ mod tests {
                 cache.access(rng.u64(..300));
                 assert!(cache.entries.len() <= size, "seed {SEED}, size {size}");
                 assert_eq!(cache.entries.len(), cache.small.len() + cache.main.len(), "seed {SEED}, size {size}");
-                assert!(cache.ghost_turns.len() <= cache.ghosts_max, "seed {SEED}, size {size}");
+                assert!(cache.ghost_sequence_by_key.len() <= cache.ghosts_max, "seed {SEED}, size {size}");
             }
         }
     }

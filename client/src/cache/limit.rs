@@ -22,12 +22,12 @@ pub(super) struct Permit {
     /// cache.
     limit: Arc<Semaphore>,
     /// Lets one nested load at a time (a miss inside this loader) run under this permit.
-    loan: Arc<Semaphore>,
+    nested_load_permit: Arc<Semaphore>,
     /// The address of the loader's `TableState`, to detect a loader that reads its own table.
     table: usize,
     outer: Option<Arc<Self>>,
     /// The earliest expiry of the cached values that this loader has read. Its result must not outlive them.
-    pub(super) life_max: Mutex<ExpiryTimes>,
+    pub(super) expiry_cap: Mutex<ExpiryTimes>,
 }
 
 impl Permit {
@@ -49,8 +49,8 @@ impl Permit {
     }
 
     pub(super) fn cap_expiry(&self, cap: ExpiryTimes) {
-        let mut life_max = self.life_max.lock();
-        *life_max = life_max.capped(cap);
+        let mut expiry_cap = self.expiry_cap.lock();
+        *expiry_cap = expiry_cap.capped(cap);
     }
 }
 
@@ -79,19 +79,19 @@ impl LoadLimit {
         let held = match self.borrowable_permit(outer) {
             Some(lender) => tokio::select! {
                 biased;
-                borrowed = Arc::clone(&lender.loan).acquire_owned() => borrowed,
+                borrowed = Arc::clone(&lender.nested_load_permit).acquire_owned() => borrowed,
                 own = own => own,
             },
             None => own.await,
         };
-        let (limit, loan) = (Arc::clone(&self.permits), Arc::new(Semaphore::new(1)));
+        let (limit, nested_load_permit) = (Arc::clone(&self.permits), Arc::new(Semaphore::new(1)));
         Arc::new(Permit {
             _held: held.ok(),
             table,
             limit,
-            loan,
+            nested_load_permit,
             outer: outer.cloned(),
-            life_max: ExpiryTimes::all_at(u64::MAX).into(),
+            expiry_cap: ExpiryTimes::all_at(u64::MAX).into(),
         })
     }
 

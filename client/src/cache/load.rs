@@ -312,7 +312,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             let ttl = settings.ttl_of.as_ref().map_or(settings.ttl, |ttl_of| ttl_of(&value).min(settings.ttl));
             let life = settings
                 .expiry_times(ttl, TTL_JITTER_MAX * fastrand::f64(), loaded_at_ms)
-                .capped(*permit.life_max.lock());
+                .capped(*permit.expiry_cap.lock());
             // Check that the value decodes. Otherwise it would be stored, and still be reloaded on every call.
             let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
             if let Err(error) = &payload

@@ -29,7 +29,7 @@ pub(super) struct CacheState {
     /// Its reference count is 1 plus the number of invalidations that are being retried with no caller waiting.
     late: Arc<()>,
     /// The tail of the queue of invalidations: this channel closes when the last queued invalidation is done.
-    last_in_line: Mutex<Option<oneshot::Receiver<()>>>,
+    last_queued_invalidation: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
 impl CacheState {
@@ -43,7 +43,7 @@ impl CacheState {
             metrics: Mutex::default(),
             retried_keys,
             late: Arc::default(),
-            last_in_line: Mutex::default(),
+            last_queued_invalidation: Mutex::default(),
         }
     }
 
@@ -76,7 +76,7 @@ impl CacheState {
             .then(|| self.retried_keys.try_acquire_many(names.len().try_into().ok()?).ok())
             .flatten();
         let (_until_done, done) = oneshot::channel();
-        let before = room.as_ref().and_then(|_| self.last_in_line.lock().replace(done));
+        let before = room.as_ref().and_then(|_| self.last_queued_invalidation.lock().replace(done));
         let _ = result.map(|result| caller.send(result));
         self.delete_with_retries(left, if room.is_some() { until } else { Instant::now() }).await;
         drop(late);

@@ -36,7 +36,7 @@ const LOCAL_TTL_MAX: Duration = Duration::from_secs(60);
 
 /// The deepest nesting of a batch loader that reads its own table. Deeper nesting is treated as a cycle: the load waits
 /// for itself, and times out.
-const RECURSION_MAX: usize = 16;
+const LOADER_NESTING_MAX: usize = 16;
 /// After a failed load, an expired value is returned for this time without another attempt.
 const FAILED_LOAD_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -304,7 +304,7 @@ where
         // A batch loader that reads its own table must not wait for other loads: it could deadlock on a key of its own
         // batch, or of a batch that waits for it.
         let depth = call.outer.as_ref().map_or(0, |outer| outer.nesting_depth_in(Arc::as_ptr(&self.core).addr()));
-        let may_wait = !(self.core.settings.loads_batches && (1..RECURSION_MAX).contains(&depth));
+        let may_wait = !(self.core.settings.loads_batches && (1..LOADER_NESTING_MAX).contains(&depth));
         let (flights, mut jobs) = (&self.core.flights, Vec::new());
         for wanted in misses.iter_mut().filter(|wanted| wanted.found.is_none() && wanted.flight.is_none()) {
             let (flight, is_new) = if may_wait {

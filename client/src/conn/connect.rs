@@ -34,10 +34,10 @@ pub(crate) enum Connected {
 /// Connects. TLS and the handshake included, this takes at most `connect_timeout`.
 pub(crate) async fn connect(addr: &HostPort, link: &LinkConfig) -> Result<Connected, LinkError> {
     let limit = link.connect_timeout;
-    timeout(limit, connect_untimed(addr, link)).await.unwrap_or(Err(LinkError::ConnectTimeout(limit)))
+    timeout(limit, connect_without_timeout(addr, link)).await.unwrap_or(Err(LinkError::ConnectTimeout(limit)))
 }
 
-async fn connect_untimed(addr: &HostPort, link: &LinkConfig) -> Result<Connected, LinkError> {
+async fn connect_without_timeout(addr: &HostPort, link: &LinkConfig) -> Result<Connected, LinkError> {
     let greeting = handshake_commands(link).await?;
     let stream = TcpStream::connect((&*addr.host, addr.port)).await?;
     // Disable Nagle's algorithm: the client batches requests itself.

@@ -47,7 +47,7 @@ enum Stage {
 impl DriverTask {
     async fn serve(&mut self) -> ConnectionEnd {
         let shared = &self.shared;
-        let refused = |why| ConnectionEnd { why, written: 0, was_useful: false, is_refused: true };
+        let refused = |why| ConnectionEnd { why, written: 0, may_reconnect_at_once: false, is_refused: true };
         let connected = match connect_while_expiring_requests(shared).await {
             Ok(connected) => connected,
             Err(why) => {
@@ -91,7 +91,12 @@ impl Drop for DriverTask {
             Stage::Connected => u64::MAX,
             Stage::Ended => return,
         };
-        self.report_end(&ConnectionEnd { why: LinkError::RuntimeEnded, written, was_useful: true, is_refused: false });
+        self.report_end(&ConnectionEnd {
+            why: LinkError::RuntimeEnded,
+            written,
+            may_reconnect_at_once: true,
+            is_refused: false,
+        });
     }
 }
 
@@ -137,7 +142,7 @@ struct SocketLoop<'a, S> {
     wakers: Vec<Waker>,
     got_reply: bool,
     /// Whether this task has already yielded once before the next write, to let other tasks add their requests to it.
-    gathered: bool,
+    has_yielded_before_write: bool,
     timer: Pin<Box<Sleep>>,
     timer_at: Instant,
     /// The earliest deadline of a queued request, copied when the queue was last locked.
@@ -173,7 +178,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             replies: Vec::new(),
             wakers: Vec::new(),
             got_reply: false,
-            gathered: false,
+            has_yielded_before_write: false,
             timer: Box::pin(sleep_until(check_at.into())),
             timer_at: check_at,
             earliest: None,
@@ -299,13 +304,13 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                 queue.register_driver_waker(cx.waker());
                 return Ok(());
             }
-            if !self.gathered {
+            if !self.has_yielded_before_write {
                 // Yield once, so that other ready tasks can add their requests to the same write.
-                self.gathered = true;
+                self.has_yielded_before_write = true;
                 cx.waker().wake_by_ref();
                 return Ok(());
             }
-            self.gathered = false;
+            self.has_yielded_before_write = false;
             queue.take_output(&mut self.output);
         }
     }
@@ -381,9 +386,12 @@ impl<S: Stream> Future for SocketLoop<'_, S> {
         let this = self.get_mut();
         match this.step(cx) {
             Ok(()) => Poll::Pending,
-            Err(why) => {
-                Poll::Ready(ConnectionEnd { why, written: this.written, was_useful: this.got_reply, is_refused: false })
-            }
+            Err(why) => Poll::Ready(ConnectionEnd {
+                why,
+                written: this.written,
+                may_reconnect_at_once: this.got_reply,
+                is_refused: false,
+            }),
         }
     }
 }

@@ -57,7 +57,7 @@ struct ConnectionEnd {
     /// The number of request bytes that were written.
     written: u64,
     /// Whether to allow reconnecting without a back-off: the node has replied at least once, or our runtime ended.
-    was_useful: bool,
+    may_reconnect_at_once: bool,
     /// Whether the connection could not be established at all.
     is_refused: bool,
 }
@@ -168,14 +168,14 @@ impl Drop for Conn {
 impl Shared {
     /// Handles the end of a connection, or of an attempt to establish one.
     fn on_connection_end(&self, end: &ConnectionEnd) {
-        let ConnectionEnd { why, written, was_useful, is_refused } = end;
+        let ConnectionEnd { why, written, may_reconnect_at_once, is_refused } = end;
         let mut wakers = Vec::new();
         {
             let mut queue = self.queue.lock();
             queue.fail_all(why, *written, &mut wakers);
-            queue.failures = if *was_useful { 0 } else { queue.failures.saturating_add(1) };
+            queue.failures = if *may_reconnect_at_once { 0 } else { queue.failures.saturating_add(1) };
             if !matches!(queue.status, Status::Closed) {
-                queue.status = if *was_useful {
+                queue.status = if *may_reconnect_at_once {
                     Status::Idle
                 } else {
                     let until = Instant::now() + self.backoff(queue.failures);

@@ -47,7 +47,7 @@ impl NodeMetrics {
     }
 
     /// Counts a hedge: a read that is also sent to this node, because another one is slow.
-    pub(crate) fn hedged(&self) {
+    pub(crate) fn count_hedged_read(&self) {
         self.hedges.increment();
     }
 

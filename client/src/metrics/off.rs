@@ -11,6 +11,6 @@ pub(crate) mod commands {
         pub(crate) fn record(&self, _: Option<u16>, _: Duration, _: bool) {}
 
         #[inline]
-        pub(crate) fn hedged(&self) {}
+        pub(crate) fn count_hedged_read(&self) {}
     }
 }

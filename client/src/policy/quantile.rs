@@ -11,7 +11,7 @@ const BUCKETS: usize = SUB_BUCKETS * (LATENCY_US_LOG2_MAX - 1);
 /// At this many samples all counts are halved, so that old samples lose weight.
 const SAMPLES_BEFORE_DECAY: u32 = 4096;
 /// The quantile is computed once per this many samples.
-const RECOMPUTE_EVERY: u32 = 32;
+const SAMPLES_PER_RECOMPUTE: u32 = 32;
 
 /// A histogram of latencies whose old samples lose weight, and one quantile of it.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl DecayingQuantile {
             self.counts.iter_mut().for_each(|count| *count /= 2);
             self.samples = self.counts.iter().sum();
         }
-        if self.since_computed >= RECOMPUTE_EVERY {
+        if self.since_computed >= SAMPLES_PER_RECOMPUTE {
             self.since_computed = 0;
             self.answer = self.compute();
         }
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn too_few_samples_give_no_answer() {
         let mut quantile = DecayingQuantile::new(0.95);
-        (1..RECOMPUTE_EVERY).for_each(|_| quantile.record(Duration::from_micros(100)));
+        (1..SAMPLES_PER_RECOMPUTE).for_each(|_| quantile.record(Duration::from_micros(100)));
         assert_eq!(quantile.value(), None);
         quantile.record(Duration::from_micros(100));
         assert!(quantile.value().is_some());
@@ -120,7 +120,7 @@ mod tests {
     fn the_longest_latencies_share_the_last_bucket() {
         assert_eq!(bucket_of(u64::MAX), BUCKETS - 1);
         let mut quantile = DecayingQuantile::new(1.0);
-        (0..RECOMPUTE_EVERY).for_each(|_| quantile.record(Duration::MAX));
+        (0..SAMPLES_PER_RECOMPUTE).for_each(|_| quantile.record(Duration::MAX));
         assert!(quantile.value().is_some());
     }
 

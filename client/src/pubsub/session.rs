@@ -212,7 +212,7 @@ impl Session {
 
     /// Counts a channel that the node has confirmed or refused after a reconnect. After the last channel, sends
     /// `Resubscribed` to the application.
-    async fn count_confirmation(&mut self) -> Result<(), DisconnectReason> {
+    async fn count_resubscribe_reply(&mut self) -> Result<(), DisconnectReason> {
         let is_last = self.unconfirmed == 1;
         self.unconfirmed = self.unconfirmed.saturating_sub(1);
         if self.unconfirmed == 0 {
@@ -231,7 +231,7 @@ impl Session {
                 return match other.as_error() {
                     Some(text) if self.ready.is_none() && text.starts_with(b"NOPERM") => {
                         tracing::warn!(refusal = %text.escape_ascii(), "cannot subscribe to a channel");
-                        self.count_confirmation().await
+                        self.count_resubscribe_reply().await
                     }
                     Some(text) => Err(DisconnectReason::Refused(ServerError::parse(text))),
                     // The reply to a PING.
@@ -245,7 +245,7 @@ impl Session {
                 if let Some(ready) = self.ready.take() {
                     let _ = ready.send(Ok(()));
                 }
-                return self.count_confirmation().await;
+                return self.count_resubscribe_reply().await;
             }
             // The node ended a subscription that we still want. That means its slot has moved, so reconnect.
             Push::Unsubscribed(channel) if self.channels.contains(&channel) => return Err(DisconnectReason::Moved),

@@ -142,7 +142,7 @@ pub(crate) struct Topology {
     pub(crate) is_cluster: bool,
     /// Whether the nodes in `entries` forward commands to the owner, as Rondache's main ports do, instead of replying
     /// MOVED.
-    pub(crate) entries_forward: bool,
+    pub(crate) entry_nodes_forward: bool,
 }
 
 impl Topology {
@@ -155,7 +155,7 @@ impl Topology {
             owners: (0..SLOTS).map(|_| AtomicU16::new(0)).collect(),
             replicas_of: vec![0; usize::from(SLOTS)].into(),
             replicas: vec![Box::default()],
-            entries_forward: !others.is_empty(),
+            entry_nodes_forward: !others.is_empty(),
             entries: [node].into_iter().chain(others).collect(),
             next_entry: AtomicUsize::new(0),
             is_cluster: false,
@@ -166,7 +166,7 @@ impl Topology {
     pub(crate) fn cluster(
         ranges: &[SlotRange],
         entries: Vec<Arc<NodeLink>>,
-        entries_forward: bool,
+        entry_nodes_forward: bool,
         mut link: impl FnMut(&HostPort) -> Arc<NodeLink>,
     ) -> Self {
         let mut nodes: Vec<Arc<NodeLink>> = Vec::new();
@@ -206,7 +206,17 @@ impl Topology {
         nodes.iter().for_each(|node| node.was_listed.store(true, Ordering::Relaxed));
         let next_entry = AtomicUsize::new(fastrand::usize(..1 << 16));
         let replicas_of = replicas_of.into();
-        Self { nodes, traits, owners, replicas_of, replicas, entries, next_entry, is_cluster: true, entries_forward }
+        Self {
+            nodes,
+            traits,
+            owners,
+            replicas_of,
+            replicas,
+            entries,
+            next_entry,
+            is_cluster: true,
+            entry_nodes_forward,
+        }
     }
 
     /// Returns the owner of a slot.

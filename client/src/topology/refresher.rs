@@ -19,7 +19,7 @@ pub(crate) struct RefreshTrigger {
     wanted: Notify,
     is_wanted: AtomicBool,
     /// Whether the task that refreshes the slot table has been started and has not ended.
-    pub(crate) runs: AtomicBool,
+    pub(crate) is_task_running: AtomicBool,
 }
 
 /// Refreshes the topology when a node reports a change or a connection ends, so that no call has to fail first.

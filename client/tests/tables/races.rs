@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::*;
 
 const KEYS: usize = 3;
-const VERSIONS: u16 = 2;
+const TABLE_VERSIONS: u16 = 2;
 const PROCESSES: u16 = 4;
 const TASKS: usize = 6;
 const DURATION: Duration = Duration::from_secs(4);
@@ -70,7 +70,7 @@ struct Process {
 
 impl Process {
     fn new(number: u16, cache: &Cache, world: Arc<SharedTestState>) -> Self {
-        let (origin, version, has_local_rows) = (world.clone(), number % VERSIONS, number >= PROCESSES / 2);
+        let (origin, version, has_local_rows) = (world.clone(), number % TABLE_VERSIONS, number >= PROCESSES / 2);
         let rows = cache.table("row", TTL).version(version).local(if has_local_rows { 100 } else { 0 });
         let rows: Table<_, _> = rows.batch_loader(move |keys: Vec<usize>| {
             let (found, delay) = (
@@ -177,6 +177,6 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         eprintln!("{reads} reads, {changes} changes, {cuts} lost connections, {loads} loads");
         // Bound the loads: each table version reloads a key once per deletion, and a lost connection may repeat a
         // deletion. Keys count twice, because the shield may reload a value that it suspects to be stale.
-        assert!(loads <= u64::from(VERSIONS) * (2 * KEYS as u64 + changes + cuts));
+        assert!(loads <= u64::from(TABLE_VERSIONS) * (2 * KEYS as u64 + changes + cuts));
     }
 }

@@ -172,7 +172,7 @@ impl<'a> Cluster<'a> {
         match fault {
             Fault::Kill => self.nodes[at].kill(),
             Fault::Freeze => self.nodes[at].freeze(),
-            Fault::Partition => self.change_links_to_others(victim, Network::cut_link)?,
+            Fault::Partition => self.change_links_to_other_machines(victim, Network::cut_link)?,
             Fault::Clock => self.step_clock(at, 3600)?,
             Fault::Join => self.add_node()?,
             Fault::Leave => self.remove(at),
@@ -190,7 +190,7 @@ impl<'a> Cluster<'a> {
         match fault {
             Fault::Kill => self.restart(at),
             Fault::Freeze => self.nodes[at].thaw(),
-            Fault::Partition => self.change_links_to_others(victim, Network::restore_link)?,
+            Fault::Partition => self.change_links_to_other_machines(victim, Network::restore_link)?,
             Fault::Clock => self.step_clock(at, 0)?,
             Fault::Join | Fault::Leave | Fault::Upgrade => {}
         }
@@ -254,7 +254,7 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    fn change_links_to_others(
+    fn change_links_to_other_machines(
         &self,
         victim: usize,
         change: fn(&Network, usize, usize) -> io::Result<()>,

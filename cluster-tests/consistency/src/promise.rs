@@ -22,16 +22,16 @@ pub(crate) enum Promise {
     /// No acknowledged write is lost (rows 1, 2 and 5 of "What can be lost" in docs/guarantees.md).
     NothingLost,
     /// Only writes from just before the owner failed may be lost (row 1 of "What can be lost", with `write-acks 0`).
-    LastMoment,
+    OnlyLatestWritesLost,
     /// Writes may be lost, but no outdated value remains ("What can be lost": row 4, and row 5 with `write-acks 0`).
-    NoLie,
+    NoOutdatedValueRemains,
 }
 
 impl Promise {
     pub(crate) fn of(mode: ConsistencyMode, fault: Fault) -> Self {
         match fault {
-            Fault::Kill | Fault::Freeze if mode.write_acks == 0 => Self::LastMoment,
-            Fault::Partition if mode.write_acks == 0 || mode.policy == "available" => Self::NoLie,
+            Fault::Kill | Fault::Freeze if mode.write_acks == 0 => Self::OnlyLatestWritesLost,
+            Fault::Partition if mode.write_acks == 0 || mode.policy == "available" => Self::NoOutdatedValueRemains,
             _ => Self::NothingLost,
         }
     }
@@ -39,8 +39,8 @@ impl Promise {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::NothingLost => "nothing lost",
-            Self::LastMoment => "only the last moment",
-            Self::NoLie => "no lie afterwards",
+            Self::OnlyLatestWritesLost => "only the last moment",
+            Self::NoOutdatedValueRemains => "no lie afterwards",
         }
     }
 }
@@ -56,16 +56,18 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
         return Some("a node without a quorum acknowledged a write");
     }
     // If an owner dies with `write-acks 0`, its replica may keep an outdated value.
-    let may_lie = promise == Promise::LastMoment && event.fault == Fault::Kill;
+    let may_keep_outdated_value = promise == Promise::OnlyLatestWritesLost && event.fault == Fault::Kill;
     for (loss, time) in losses::find_in(record) {
         match loss {
-            Loss::UndoneWrite if !may_lie => return Some("an old value stays"),
-            Loss::OldRead if !may_lie && time > event.calm && mode.read_from == "owner" => {
+            Loss::UndoneWrite if !may_keep_outdated_value => return Some("an old value stays"),
+            Loss::OldRead if !may_keep_outdated_value && time > event.calm && mode.read_from == "owner" => {
                 return Some("an old value was read in a calm cluster");
             }
             Loss::StaleCopy => return Some("a client-side cache was not invalidated"),
             Loss::StaleShielded
-                if promise != Promise::NoLie && event.fault != Fault::Clock && !may_end_with_slow_load(record) =>
+                if promise != Promise::NoOutdatedValueRemains
+                    && event.fault != Fault::Clock
+                    && !may_end_with_slow_load(record) =>
             {
                 return Some("an outdated value stays under a rule");
             }
@@ -74,7 +76,7 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
     }
     // Skip locks in the clock fault: the jump ahead legitimately expires their TTL early.
     let may_expire = record.workload == Workload::Lock && event.fault == Fault::Clock;
-    if record.workload.is_cache() || promise == Promise::NoLie || may_expire {
+    if record.workload.is_cache() || promise == Promise::NoOutdatedValueRemains || may_expire {
         return None;
     }
     match history::check_linearizable(&history_without_allowed_anomalies(mode, event, record)) {
@@ -102,7 +104,7 @@ fn history_without_allowed_anomalies(
     let mut history = record.history.clone();
     let last = history.pop();
     history.retain(|request| request.command != Command::Get || !is_read_exempt(mode, event, &record.history, request));
-    if Promise::of(mode, event.fault) == Promise::LastMoment {
+    if Promise::of(mode, event.fault) == Promise::OnlyLatestWritesLost {
         let is_recent = |request: &&mut Request| {
             request.is_acknowledged()
                 && request.ended + REPLICATION_LAG_MAX > event.onset.start

@@ -32,7 +32,7 @@ fn record(workload: Workload, steps: &[(Command, Outcome)]) -> KeyHistory {
 }
 
 /// A fault that hits machine 0 at `from_ms`, and is repaired at `to_ms`.
-fn event(fault: Fault, from_ms: u64, to_ms: u64) -> FaultTimeline {
+fn fault_timeline(fault: Fault, from_ms: u64, to_ms: u64) -> FaultTimeline {
     let [from, to] = [from_ms, to_ms].map(Duration::from_millis);
     FaultTimeline { fault, victim: 0, onset: from..from, repair: to, calm: to }
 }
@@ -54,7 +54,10 @@ fn each_anomaly_is_counted_and_is_not_linearizable() {
         let record = record(workload, steps);
         assert_eq!(losses::find_in(&record).iter().map(|(loss, _)| *loss).collect::<Vec<_>>(), expected);
         assert_eq!(history::check_linearizable(&record.history), CheckResult::Illegal, "{steps:?}");
-        assert!(find_breach(ConsistencyMode::STRICT, &event(Fault::Kill, 500, 600), &record).is_some(), "{steps:?}");
+        assert!(
+            find_breach(ConsistencyMode::STRICT, &fault_timeline(Fault::Kill, 500, 600), &record).is_some(),
+            "{steps:?}"
+        );
     }
 }
 
@@ -77,22 +80,31 @@ fn request_of_unknown_outcome_may_take_effect_late_or_never() {
 #[test]
 fn default_mode_may_lose_only_the_last_moment_before_a_kill() {
     let lost = record(Workload::Counter, &[(Incr, ONE), (Get, NIL)]);
-    assert_eq!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Kill, 10, 900), &lost), None);
-    assert!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Kill, 500, 900), &lost).is_some());
-    assert!(find_breach(ConsistencyMode::STRICT, &event(Fault::Kill, 10, 900), &lost).is_some());
+    assert_eq!(find_breach(ConsistencyMode::DEFAULT, &fault_timeline(Fault::Kill, 10, 900), &lost), None);
+    assert!(find_breach(ConsistencyMode::DEFAULT, &fault_timeline(Fault::Kill, 500, 900), &lost).is_some());
+    assert!(find_breach(ConsistencyMode::STRICT, &fault_timeline(Fault::Kill, 10, 900), &lost).is_some());
 }
 
 #[test]
 fn partition_may_forget_but_must_not_lie_afterwards() {
     let ending_with = |last| record(Workload::Register, &[(Set(1), ONE), (Set(2), ONE), (Get, ONE), (Get, last)]);
-    assert_eq!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Partition, 500, 2500), &ending_with(NIL)), None);
-    assert!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Partition, 500, 2500), &ending_with(ONE)).is_some());
-    assert!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Partition, 500, 1500), &ending_with(NIL)).is_some());
+    assert_eq!(
+        find_breach(ConsistencyMode::DEFAULT, &fault_timeline(Fault::Partition, 500, 2500), &ending_with(NIL)),
+        None
+    );
+    assert!(
+        find_breach(ConsistencyMode::DEFAULT, &fault_timeline(Fault::Partition, 500, 2500), &ending_with(ONE))
+            .is_some()
+    );
+    assert!(
+        find_breach(ConsistencyMode::DEFAULT, &fault_timeline(Fault::Partition, 500, 1500), &ending_with(NIL))
+            .is_some()
+    );
 }
 
 #[test]
 fn node_that_is_cut_off_must_refuse_writes_under_majority() {
-    let (writes, cut) = (record(Workload::Register, &[(Set(1), ONE); 5]), event(Fault::Partition, 0, 9000));
+    let (writes, cut) = (record(Workload::Register, &[(Set(1), ONE); 5]), fault_timeline(Fault::Partition, 0, 9000));
     assert_eq!(find_breach(ConsistencyMode::DEFAULT, &cut, &writes), None);
     assert!(find_breach(ConsistencyMode::STRICT, &cut, &writes).is_some());
 }
@@ -101,6 +113,9 @@ fn node_that_is_cut_off_must_refuse_writes_under_majority() {
 fn only_a_cache_without_a_rule_may_stay_stale() {
     for (workload, is_breach) in [(Workload::Aside, false), (Workload::Shielded, true), (Workload::Tracked, true)] {
         let stale = KeyHistory { stale_copies: 1, ..record(workload, &[(Get, ONE)]) };
-        assert_eq!(find_breach(ConsistencyMode::DEFAULT, &event(Fault::Join, 0, 0), &stale).is_some(), is_breach);
+        assert_eq!(
+            find_breach(ConsistencyMode::DEFAULT, &fault_timeline(Fault::Join, 0, 0), &stale).is_some(),
+            is_breach
+        );
     }
 }

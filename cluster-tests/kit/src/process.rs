@@ -286,11 +286,11 @@ impl NodeProcess {
     /// # Panics
     /// If the node does not settle in time, or has ended.
     pub fn wait_settled(&mut self, live: usize) {
-        self.wait_until("has settled", |node| node.settled_slots(live).is_some());
+        self.wait_until("has settled", |node| node.slot_table_if_settled(live).is_some());
     }
 
     /// The node's slot table, or `None` until it has settled as in [`NodeProcess::wait_settled`].
-    fn settled_slots(&self, live: usize) -> Option<serde_json::Value> {
+    fn slot_table_if_settled(&self, live: usize) -> Option<serde_json::Value> {
         let Ok((200, body)) = self.admin_get("/cluster") else { return None };
         let mut status: serde_json::Value = serde_json::from_str(&body).ok()?;
         let is_settled = status["settled"] == true && status["live_members"] == live;
@@ -344,8 +344,8 @@ pub fn wait_until_slot_tables_agree(nodes: &mut [NodeProcess]) {
     let live = nodes.len();
     let Some((first, others)) = nodes.split_first_mut() else { return };
     first.wait_until("agrees with the others", |first| {
-        let slots = first.settled_slots(live);
-        slots.is_some() && others.iter().all(|other| other.settled_slots(live) == slots)
+        let slots = first.slot_table_if_settled(live);
+        slots.is_some() && others.iter().all(|other| other.slot_table_if_settled(live) == slots)
     });
 }
 

@@ -15,14 +15,19 @@ pub fn start(network: &Network, machines: usize, further: &[&str]) -> Vec<NodePr
     let mut nodes: Vec<NodeProcess> = Vec::new();
     for machine in 0..machines {
         let seed = nodes.first().map(|first| first.addr().to_string());
-        nodes.push(start_one(network, machine, seed.as_deref(), further));
+        nodes.push(start_node_on_machine(network, machine, seed.as_deref(), further));
     }
     nodes.iter_mut().for_each(|node| node.wait_settled(machines));
     nodes
 }
 
 /// Starts a node on a machine.
-pub(super) fn start_one(network: &Network, machine: usize, seed: Option<&str>, further: &[&str]) -> NodeProcess {
+pub(super) fn start_node_on_machine(
+    network: &Network,
+    machine: usize,
+    seed: Option<&str>,
+    further: &[&str],
+) -> NodeProcess {
     let addr = SocketAddr::new(network.addr(machine), PORT);
     let join = seed.map(|seed| ["--join", seed]);
     let arguments = ["--cluster-secret", "the secret of isolated nodes", "--protected-mode", "no"]

@@ -6,7 +6,7 @@ use rondache_test_kit::process::{NodeProcess, wait_until_slot_tables_agree};
 
 use super::{
     let_time_pass,
-    machines::{PORT, start, start_one},
+    machines::{PORT, start, start_node_on_machine},
 };
 use crate::{
     load::{self, ClientResults, Load},
@@ -55,7 +55,8 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
     tokio::task::block_in_place(|| {
         // Wait until gossip declares the node dead. Its old address is silent, so no refused connection speeds that up.
         nodes[..READDRESSED_MACHINE].iter_mut().for_each(|node| node.wait_settled(2));
-        nodes[READDRESSED_MACHINE] = start_one(&network, READDRESSED_MACHINE, Some(&addrs[0].to_string()), &further);
+        nodes[READDRESSED_MACHINE] =
+            start_node_on_machine(&network, READDRESSED_MACHINE, Some(&addrs[0].to_string()), &further);
         wait_until_slot_tables_agree(&mut nodes);
         let old = addrs[READDRESSED_MACHINE].ip().to_string();
         for node in &mut nodes {

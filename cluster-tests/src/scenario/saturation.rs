@@ -67,7 +67,7 @@ pub struct Report {
     /// The clients' results.
     pub clients: FloodStats,
     /// How many suspicions and failovers the load has caused.
-    pub doubts: SuspicionCounters,
+    pub suspicion_counters: SuspicionCounters,
 }
 
 impl fmt::Display for Report {
@@ -76,9 +76,9 @@ impl fmt::Display for Report {
         writeln!(f, "processors busy          {:.1} %", self.busy_percent)?;
         writeln!(f, "requests a second        {:.0}", self.clients.answered as f64 / self.lasted.as_secs_f64())?;
         writeln!(f, "errors                   {}", self.clients.errors)?;
-        writeln!(f, "slots taken over         {}", self.doubts.takeovers)?;
-        writeln!(f, "epochs begun             {}", self.doubts.epochs)?;
-        write!(f, "suspicions and their ends {}", self.doubts.view_changes)?;
+        writeln!(f, "slots taken over         {}", self.suspicion_counters.takeovers)?;
+        writeln!(f, "epochs begun             {}", self.suspicion_counters.epochs)?;
+        write!(f, "suspicions and their ends {}", self.suspicion_counters.view_changes)?;
         self.clients.first_error.iter().try_for_each(|error| write!(f, "\n  {error}"))
     }
 }
@@ -98,8 +98,8 @@ pub async fn run(lasting: Duration) -> Result<Report, WireError> {
     let (clients, lasted) = (clients.finish().await, began.elapsed());
     // A false suspicion takes seconds to have an effect, so wait for those that started under the load.
     let_time_pass(Duration::from_secs(3)).await;
-    let doubts = SuspicionCounters::read_from(&cluster.nodes)?.since(before);
-    Ok(Report { lasted, busy_percent, clients, doubts })
+    let suspicion_counters = SuspicionCounters::read_from(&cluster.nodes)?.since(before);
+    Ok(Report { lasted, busy_percent, clients, suspicion_counters })
 }
 
 /// The time of all processors since the system's start, in ticks.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::machines::{PORT, start_one};
+use super::machines::{PORT, start_node_on_machine};
 use crate::{netns::Network, wire::WireError};
 
 const SEED_HOST_NAME: &str = "cache.test";
@@ -25,10 +25,10 @@ pub struct Report {
 /// If the node does not log that it is looking for the cluster, or does not join it.
 pub fn run() -> Result<Report, WireError> {
     let network = Network::new(2)?;
-    let mut first = start_one(&network, 0, None, &[]);
+    let mut first = start_node_on_machine(&network, 0, None, &[]);
     first.wait_ready();
     network.set_hosts_entry(1, SEED_HOST_NAME, &[network.unused_addr()])?;
-    let mut second = start_one(&network, 1, Some(&format!("{SEED_HOST_NAME}:{PORT}")), &[]);
+    let mut second = start_node_on_machine(&network, 1, Some(&format!("{SEED_HOST_NAME}:{PORT}")), &[]);
     let mut told = String::new();
     second.wait_until("tells that it is in no cluster", |node| {
         let log = node.log_tail();

@@ -17,7 +17,7 @@ const NODES: usize = 3;
 const KEYS: u64 = 300;
 const VALUE_LEN: usize = 16;
 /// How many seconds the stalling command holds its locks.
-const SLEEP_S: &str = "25";
+const STALL_DURATION_S: &str = "25";
 
 /// The result of the scenario.
 #[derive(Clone, Debug, Default)]
@@ -50,7 +50,7 @@ pub async fn run() -> Result<Report, WireError> {
     load::fill(cluster.nodes[1].addr(), "k", KEYS, VALUE_LEN).await?;
     let mut stalled = Conn::open(cluster.nodes[0].addr()).await?;
     let began = Instant::now();
-    let transaction: [&[&[u8]]; 3] = [&[b"MULTI"], &[b"DEBUG", b"SLEEP", SLEEP_S.as_bytes()], &[b"EXEC"]];
+    let transaction: [&[&[u8]]; 3] = [&[b"MULTI"], &[b"DEBUG", b"SLEEP", STALL_DURATION_S.as_bytes()], &[b"EXEC"]];
     stalled.send(|out| transaction.iter().for_each(|words| push_request(out, words))).await?;
     let mut report = Report::default();
     for node in 1..NODES {

@@ -103,7 +103,7 @@ pub async fn run(changes: &[Change]) -> Result<Vec<Report>, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &[]));
     let mut reports = Vec::new();
     for change in changes {
-        let report = block_clients_during(&mut cluster, *change).await?;
+        let report = run_change_with_blocked_clients(&mut cluster, *change).await?;
         let is_right = report.each_client_served_once();
         reports.push(report);
         if !is_right {
@@ -116,7 +116,7 @@ pub async fn run(changes: &[Change]) -> Result<Vec<Report>, WireError> {
 /// A blocked client: the node that it is connected to, and its result.
 type Waiter = (usize, Conn, Result<String, WireError>);
 
-async fn block_clients_during(cluster: &mut ClusterProcess, change: Change) -> Result<Report, WireError> {
+async fn run_change_with_blocked_clients(cluster: &mut ClusterProcess, change: Change) -> Result<Report, WireError> {
     let mut waiters: JoinSet<Waiter> = JoinSet::new();
     for entry in ENTRY_NODES {
         for key in keys() {
@@ -131,7 +131,7 @@ async fn block_clients_during(cluster: &mut ClusterProcess, change: Change) -> R
         }
     }
     await_blocked(cluster, &mut waiters).await?;
-    let owners_before = owners(cluster).await?;
+    let owners_before = owner_of_each_key(cluster).await?;
     let living: Vec<usize> =
         ENTRY_NODES.into_iter().filter(|at| change != Change::Kill || *at != FAILING_NODE).collect();
     let addrs = cluster.addrs(&living);
@@ -147,7 +147,7 @@ async fn block_clients_during(cluster: &mut ClusterProcess, change: Change) -> R
     });
     tokio::task::block_in_place(|| change.apply_to(cluster));
     let mut conns = pushing.await.map_err(std::io::Error::other)??;
-    let owners_after = owners(cluster).await?;
+    let owners_after = owner_of_each_key(cluster).await?;
     // Count the frozen node's keys as moved even if it has got their slots back by now.
     let was_taken_over = |before| change == Change::Freeze && before == Some(FAILING_NODE);
     let pairs = owners_before.into_iter().zip(owners_after);
@@ -213,14 +213,14 @@ async fn await_blocked(cluster: &mut ClusterProcess, waiters: &mut JoinSet<Waite
 }
 
 /// The owner of each key, which is the node whose redirect port accepts it.
-async fn owners(cluster: &mut ClusterProcess) -> Result<Vec<Option<usize>>, WireError> {
-    let mut owners = vec![None; KEYS];
+async fn owner_of_each_key(cluster: &mut ClusterProcess) -> Result<Vec<Option<usize>>, WireError> {
+    let mut owner_of_each_key = vec![None; KEYS];
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
         if !node.is_running() {
             continue;
         }
         let mut conn = Conn::open(node.redirect_addr()).await?;
-        for (key, owner) in keys().zip(&mut owners) {
+        for (key, owner) in keys().zip(&mut owner_of_each_key) {
             match conn.call(&[b"EXISTS", key.as_bytes()]).await {
                 Ok(_) => *owner = Some(at),
                 Err(WireError::Refused(_)) => {}
@@ -228,7 +228,7 @@ async fn owners(cluster: &mut ClusterProcess) -> Result<Vec<Option<usize>>, Wire
             }
         }
     }
-    Ok(owners)
+    Ok(owner_of_each_key)
 }
 
 /// For each of `numbers`, pushes the element `key/number` to every key. Uses the connections round-robin.

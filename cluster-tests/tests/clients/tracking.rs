@@ -13,17 +13,17 @@ use super::shared;
 /// A tracking connection, and its invalidations.
 pub(crate) struct TrackingClient {
     connection: Connection,
-    told: Receiver<PushInfo>,
+    invalidation_pushes: Receiver<PushInfo>,
 }
 
 impl TrackingClient {
     pub(crate) fn start(node: &NodeProcess, options: &[&str]) -> Self {
         let client = Client::open(format!("redis://{}/?protocol=resp3", node.addr())).expect("a well-formed address");
         let mut connection = client.get_connection().expect("a connection");
-        let (sender, told) = channel();
+        let (sender, invalidation_pushes) = channel();
         connection.set_push_sender(sender);
         cmd("CLIENT").arg("TRACKING").arg("ON").arg(options).exec(&mut connection).expect("CLIENT TRACKING");
-        Self { connection, told }
+        Self { connection, invalidation_pushes }
     }
 
     pub(crate) fn query<T: redis::FromRedisValue>(&mut self, words: &[&str]) -> T {
@@ -38,7 +38,7 @@ impl TrackingClient {
             assert!(began.elapsed() < SETTLE_TIMEOUT, "not told of {keys:?}");
             // Send a PING, because redis-rs reads push messages only while it waits for a reply.
             self.query::<Value>(&["PING"]);
-            for info in self.told.try_iter().filter(|info| info.kind == PushKind::Invalidate) {
+            for info in self.invalidation_pushes.try_iter().filter(|info| info.kind == PushKind::Invalidate) {
                 match info.data.first() {
                     Some(Value::Array(stale)) => {
                         let stale: Vec<String> =

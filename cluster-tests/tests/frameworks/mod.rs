@@ -115,7 +115,7 @@ fn send(url: &str, command: &redis::Cmd) {
 }
 
 /// Calls `check` with each selected application, and reports all failures together.
-fn check_all(check: impl FnMut(&'static Application) -> Option<Result<(), String>>) {
+fn check_each_application(check: impl FnMut(&'static Application) -> Option<Result<(), String>>) {
     let wanted = env::var("TEST_FRAMEWORK").unwrap_or_default();
     let selected = APPLICATIONS.iter().filter(|application| application.path.contains(&wanted));
     let failures: Vec<String> = selected.filter_map(check).filter_map(Result::err).collect();
@@ -133,7 +133,7 @@ fn owner_of(cluster: &ClusterProcess, db: u8, key: &str) -> usize {
 fn frameworks_work_spread_over_three_nodes_or_ask_for_a_whole_database() {
     let cluster = ClusterProcess::start(3, &[]);
     let [entry, other] = [1, 2].map(|node| url(&cluster.nodes[node], SPREAD_DB));
-    check_all(|application| {
+    check_each_application(|application| {
         Some(match application.run(&entry, &[("REDIS_OTHER_URL", &other)], || ())? {
             Ok(()) if application.needs_whole_db => Err(format!("{} needs no whole database", application.path)),
             Err(errors) if application.needs_whole_db && errors.contains("whole database") => Ok(()),
@@ -141,7 +141,7 @@ fn frameworks_work_spread_over_three_nodes_or_ask_for_a_whole_database() {
         })
     });
     // The queues for Node.js also work with a hash tag in their prefix.
-    check_all(|application| {
+    check_each_application(|application| {
         let has_prefix = application.needs_whole_db && application.path.starts_with("node/");
         has_prefix.then(|| application.run(&entry, &[("QUEUE_PREFIX", "{jobs}")], || ()))?
     });
@@ -151,7 +151,7 @@ fn frameworks_work_spread_over_three_nodes_or_ask_for_a_whole_database() {
 fn frameworks_work_in_a_whole_database_through_another_node() {
     let cluster = ClusterProcess::start(3, &[]);
     let entry = &cluster.nodes[(owner_of(&cluster, WHOLE_DB, "key") + 1) % 3];
-    check_all(|application| application.run(&url(entry, WHOLE_DB), &[], || ()));
+    check_each_application(|application| application.run(&url(entry, WHOLE_DB), &[], || ()));
 }
 
 #[test]
@@ -159,12 +159,12 @@ fn frameworks_work_in_a_whole_database_through_another_node() {
 fn frameworks_work_on_one_node() {
     let cluster = ClusterProcess::start(1, &[]);
     for db in [SPREAD_DB, WHOLE_DB] {
-        check_all(|application| application.run(&url(&cluster.nodes[0], db), &[], || ()));
+        check_each_application(|application| application.run(&url(&cluster.nodes[0], db), &[], || ()));
     }
 }
 
 fn check_queues_survive_owner_death(db: u8) {
-    check_all(|application| {
+    check_each_application(|application| {
         let key = application.queue_key.filter(|_| db == WHOLE_DB || !application.needs_whole_db)?;
         let mut cluster = ClusterProcess::start(3, &["--write-acks", "1"]);
         let owner = owner_of(&cluster, db, key);

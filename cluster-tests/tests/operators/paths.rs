@@ -9,7 +9,7 @@ use super::{
 
 /// Drops the packets to the third of three nodes that match the nftables `condition`. Checks that the other two nodes
 /// serve all keys, and that the third does again once the rule is removed.
-fn assert_failover_while_dropping(condition: &str) {
+fn assert_failover_on_packet_loss(condition: &str) {
     let Some(network) = network_or_skip(3) else { return };
     let mut nodes = start_cluster_on(&network, 3, "--write-acks 1");
     fill(&mut nodes[0].connect_raw(), 0..300, 3000);
@@ -30,13 +30,13 @@ fn assert_failover_while_dropping(condition: &str) {
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn node_that_gets_no_tcp_is_failed_over() {
-    assert_failover_while_dropping("tcp dport 16379");
+    assert_failover_on_packet_loss("tcp dport 16379");
 }
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn node_that_gets_no_large_packets_is_failed_over() {
-    assert_failover_while_dropping("meta length > 1400");
+    assert_failover_on_packet_loss("meta length > 1400");
 }
 
 fn block_udp(network: &Network, machines: usize) {

@@ -22,7 +22,7 @@ pub const RECORD_LEN_MAX: usize = 64 * 1024;
 pub const PAYLOAD_LEN_MAX: usize = RECORD_LEN_MAX - HEAD_LEN - TAG_LEN;
 /// Both sides derive a new key from the present one after this many records. A key that leaks does not decrypt earlier
 /// records.
-const REKEY_RECORDS: u64 = 1 << 16;
+const RECORDS_PER_REKEY: u64 = 1 << 16;
 
 /// A record cannot be decrypted, and neither can anything after it on the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +53,7 @@ impl RecordCipher {
         let (head, sealed) = out.split_first_chunk_mut::<HEAD_LEN>().ok_or(BadRecord)?;
         let len = self.noise.write_message(payload, sealed).map_err(|_| BadRecord)?;
         *head = u16::try_from(len).map_err(|_| BadRecord)?.to_be_bytes();
-        if self.noise.sending_nonce().is_multiple_of(REKEY_RECORDS) {
+        if self.noise.sending_nonce().is_multiple_of(RECORDS_PER_REKEY) {
             self.noise.rekey_outgoing();
         }
         Ok(HEAD_LEN + len)
@@ -67,7 +67,7 @@ impl RecordCipher {
     pub fn open(&mut self, record: &[u8], out: &mut [u8]) -> Result<usize, BadRecord> {
         let sealed = record.get(HEAD_LEN..).ok_or(BadRecord)?;
         let len = self.noise.read_message(sealed, out).map_err(|_| BadRecord)?;
-        if self.noise.receiving_nonce().is_multiple_of(REKEY_RECORDS) {
+        if self.noise.receiving_nonce().is_multiple_of(RECORDS_PER_REKEY) {
             self.noise.rekey_incoming();
         }
         Ok(len)

@@ -158,8 +158,8 @@ fn group_unless_single(mut parts: Vec<Argument>, kind: fn(Vec<Argument>) -> Argu
 mod tests {
     use super::*;
 
-    fn words_min(argument: &Argument) -> usize {
-        let parts = argument.parts().iter().map(words_min);
+    fn min_word_count(argument: &Argument) -> usize {
+        let parts = argument.parts().iter().map(min_word_count);
         let rest = match argument.kind {
             _ if argument.is_optional => return 0,
             ArgumentKind::Value(_) => 1,
@@ -174,7 +174,7 @@ mod tests {
         for command in crate::command::all() {
             for (names, spec) in command.subcommands.iter().map(|sub| (2, sub)).chain([(1, command)]) {
                 let mut parser = Parser(spec.syntax);
-                let words = names + parser.parse_sequence().iter().map(words_min).sum::<usize>();
+                let words = names + parser.parse_sequence().iter().map(min_word_count).sum::<usize>();
                 assert_eq!(parser.0, "", "{} {}", command.name, spec.name);
                 // Add two arguments for GEOSEARCH's centre. The syntax shows it as optional, but only BYPOLYGON may
                 // omit it.

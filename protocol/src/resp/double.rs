@@ -62,7 +62,7 @@ impl fmt::Write for DoubleText {
 /// would need many zeros without it.
 #[must_use]
 pub fn double_text(value: f64) -> DoubleText {
-    const PLAIN_MAX: f64 = (1_i64 << 62) as f64;
+    const WITHOUT_EXPONENT_MAX: f64 = (1_i64 << 62) as f64;
     let mut text = DoubleText::EMPTY;
     if value.is_nan() {
         text.push(b"nan");
@@ -70,7 +70,7 @@ pub fn double_text(value: f64) -> DoubleText {
         text.push(if value > 0.0 { b"inf" } else { b"-inf" });
     } else if value == 0.0 {
         text.push(if value.is_sign_negative() { b"-0" } else { b"0" });
-    } else if value.abs() <= PLAIN_MAX && value.trunc() == value {
+    } else if value.abs() <= WITHOUT_EXPONENT_MAX && value.trunc() == value {
         text.push(itoa::Buffer::new().format(value as i64).as_bytes());
     } else {
         if value < 0.0 {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt::Write as _, fs, io, path::Path};
 use crate::{
     rules,
     rules::{RuleError, RulesError},
-    users::{Users, valid_name},
+    users::{Users, validate_user_name},
 };
 
 /// Reads all users. If the file does not mention the default user, it is copied from `before`.
@@ -53,7 +53,7 @@ fn add_user_from_line<'a>(
     let Some(name) = name.filter(|_| keyword == Some("user")) else {
         return Err(format!("{path}:{number} should start with user keyword followed by the username. "));
     };
-    valid_name(name.as_bytes())
+    validate_user_name(name.as_bytes())
         .map_err(|_| format!("'{path}:{number}: username '{name}' contains invalid characters. "))?;
     let user = rules::parse_user(name, rules, all_channels).map_err(|error| match error {
         // Quote the rule only for an unknown command. Any other rule might contain a password.

@@ -130,7 +130,7 @@ pub struct LogEntry {
 
 /// The log that ACL LOG shows. Bound: `acllog-max-len`. The oldest entry is removed first.
 #[derive(Debug, Default)]
-pub struct AccessLog {
+pub struct AclLog {
     /// The entries. Locked only by denials and by ACL LOG, never by a permitted command.
     inner: Mutex<Inner>,
     counts: [AtomicU64; Reason::ALL.len()],
@@ -143,7 +143,7 @@ struct Inner {
     entries: VecDeque<LogEntry>,
 }
 
-impl AccessLog {
+impl AclLog {
     /// Adds an event, and removes the oldest entries beyond `len_max`.
     pub fn push(&self, event: Event, client: impl FnOnce() -> String, now_ms: u64, len_max: usize) {
         self.counts[event.reason as usize].fetch_add(1, Relaxed);
@@ -191,7 +191,7 @@ impl AccessLog {
 mod tests {
     use super::*;
 
-    fn push(log: &AccessLog, object: &str, now_ms: u64, len_max: usize) {
+    fn push(log: &AclLog, object: &str, now_ms: u64, len_max: usize) {
         let event =
             Event { reason: Reason::Key, context: Context::TopLevel, object: object.to_owned(), user: "u".to_owned() };
         log.push(event, || format!("client at {now_ms}"), now_ms, len_max);
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn equal_events_within_a_minute_share_an_entry() {
-        let log = AccessLog::default();
+        let log = AclLog::default();
         for (object, now_ms) in [("a", 0), ("b", 1), ("a", 60_000), ("a", 120_001)] {
             push(&log, object, now_ms, 10);
         }
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn oldest_entries_are_removed() {
-        let log = AccessLog::default();
+        let log = AclLog::default();
         (0..10).for_each(|number| push(&log, &number.to_string(), 0, 3));
         assert_eq!(log.newest(10).iter().map(|entry| entry.id).collect::<Vec<_>>(), [9, 8, 7]);
         push(&log, "x", 0, 0);

@@ -24,7 +24,7 @@ pub struct User {
     /// Whether clients can log in as this user.
     pub(crate) is_on: bool,
     /// Whether any password is accepted (`nopass`).
-    pub(crate) accepts_any: bool,
+    pub(crate) accepts_any_password: bool,
     pub(crate) passwords: Vec<PasswordHash>,
     /// The user's main permissions: the ACL rules outside of parentheses.
     pub(crate) root: Selector,
@@ -42,7 +42,7 @@ impl User {
             name: name.into(),
             id: xxh3_64(name.as_bytes()).max(1),
             is_on: false,
-            accepts_any: false,
+            accepts_any_password: false,
             passwords: Vec::new(),
             root: Selector::new(all_channels),
             selectors: Vec::new(),
@@ -53,7 +53,7 @@ impl User {
     #[must_use]
     pub fn unrestricted(name: &str) -> Self {
         let mut user = Self::new(name, true);
-        (user.is_on, user.accepts_any, user.root.all_keys) = (true, true, true);
+        (user.is_on, user.accepts_any_password, user.root.all_keys) = (true, true, true);
         user.root.set_all_commands(true);
         user
     }
@@ -79,7 +79,7 @@ impl User {
     /// Whether clients can log in without knowing a password.
     #[must_use]
     pub fn allows_login_without_password(&self) -> bool {
-        self.is_on && self.accepts_any
+        self.is_on && self.accepts_any_password
     }
 
     /// Whether the user may do everything. Then its calls need no check.
@@ -93,7 +93,7 @@ impl User {
     pub fn accepts(&self, password: &PasswordHash) -> bool {
         // Compare all hashes, so that the timing does not reveal which password matched.
         let fits = self.passwords.iter().fold(false, |fits, known| fits | known.constant_time_eq(password));
-        self.is_on && (self.accepts_any || fits)
+        self.is_on && (self.accepts_any_password || fits)
     }
 
     /// Checks a call.

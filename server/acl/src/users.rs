@@ -141,7 +141,7 @@ impl Users {
     /// # Errors
     /// The name or a rule is wrong, or there would be too many.
     pub fn apply_rules(&mut self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), UsersError> {
-        let name = valid_name(name)?;
+        let name = validate_user_name(name)?;
         // Check the length first: applying rules takes quadratic time, so a huge list would run for minutes before it
         // is refused.
         if rules.iter().map(|rule| rule.len() + 1).sum::<usize>() > RULES_LEN_MAX {
@@ -183,7 +183,7 @@ impl Users {
 ///
 /// # Errors
 /// The name is empty or too long, contains blanks, or is not text.
-pub fn valid_name(name: &[u8]) -> Result<&str, UsersError> {
+pub fn validate_user_name(name: &[u8]) -> Result<&str, UsersError> {
     let is_valid = |name: &&str| !name.is_empty() && name.len() <= NAME_LEN_MAX && is_one_word(name);
     std::str::from_utf8(name).ok().filter(is_valid).ok_or(UsersError::Name)
 }
@@ -229,15 +229,16 @@ impl Users {
                 user.passwords.push(hash);
             }
         }
-        user.accepts_any = user.passwords.is_empty();
+        user.accepts_any_password = user.passwords.is_empty();
         self.put(user)
     }
 
     /// Whether `requirepass` describes the default user completely.
     fn default_fits_requirepass(&self) -> bool {
         let user = &self.default;
-        let has_plain_login = if user.accepts_any { user.passwords.is_empty() } else { user.passwords.len() == 1 };
-        let open = User { accepts_any: true, passwords: Vec::new(), ..User::clone(user) };
+        let has_plain_login =
+            if user.accepts_any_password { user.passwords.is_empty() } else { user.passwords.len() == 1 };
+        let open = User { accepts_any_password: true, passwords: Vec::new(), ..User::clone(user) };
         has_plain_login && open == User::unrestricted(DEFAULT_USER)
     }
 
@@ -258,7 +259,7 @@ impl Users {
         let mut names = BTreeSet::new();
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (name, rules) = line.split_once(|char: char| char.is_ascii_whitespace()).unwrap_or((line, ""));
-            let name = valid_name(name.as_bytes())?;
+            let name = validate_user_name(name.as_bytes())?;
             if !names.insert(name) {
                 return Err(UsersError::Duplicate);
             }

@@ -47,13 +47,13 @@ pub(crate) fn write(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Res
 }
 
 /// Counters of this node's work for the cluster.
-pub(crate) fn write_counts(out: &mut MetricsWriter, cluster: &Cluster) -> fmt::Result {
+pub(crate) fn write_cluster_counters(out: &mut MetricsWriter, cluster: &Cluster) -> fmt::Result {
     let (gossip, copies) = (&cluster.gossip_stats, &cluster.replication_stats);
     let datagrams = [
         ("sent", &gossip.datagrams_sent),
         ("received", &gossip.datagrams_received),
         ("refused", &gossip.datagrams_refused),
-        ("senseless", &gossip.datagrams_senseless),
+        ("senseless", &gossip.datagrams_malformed),
     ];
     out.counters("gossip_datagrams", "Datagrams of gossip.", "what", datagrams.map(load_labeled_counter))?;
     out.counter("gossip_sent_bytes", "Bytes of datagrams sent.", gossip.bytes_sent.load(Relaxed))?;

@@ -32,7 +32,7 @@ pub(crate) fn render(node: &Node) -> Result<String, fmt::Error> {
     let status = node.cluster_status_with_own_stats(keys);
     write_prediction_metrics(&mut out, node, &status)?;
     cluster_metrics::write(&mut out, &status)?;
-    cluster_metrics::write_counts(&mut out, &node.cluster)?;
+    cluster_metrics::write_cluster_counters(&mut out, &node.cluster)?;
     Ok(out.0)
 }
 

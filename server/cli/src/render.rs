@@ -107,16 +107,16 @@ fn member_tables(status: &ClusterStatus) -> String {
 /// Formats a table of members. Columns that do not fit into a line continue in another table, which repeats the first
 /// two columns. Names are never shortened, because `rondache forget` needs them.
 fn wrap_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
-    const REPEATED: usize = 2;
+    const REPEATED_COLUMNS: usize = 2;
     let rows = Vec::from_iter(rows);
     let part = |columns: Range<usize>| {
-        let is_shown = |column| column < REPEATED || columns.contains(&column);
+        let is_shown = |column| column < REPEATED_COLUMNS || columns.contains(&column);
         let cells =
             |row: &[String; LEN]| array::from_fn(|at| if is_shown(at) { row[at].clone() } else { String::new() });
         format_table(heads, rows.iter().map(cells))
     };
-    let (mut text, mut first) = (String::new(), REPEATED);
-    for column in (REPEATED + 1..LEN).filter(|column| rows.iter().any(|row| !row[*column].is_empty())) {
+    let (mut text, mut first) = (String::new(), REPEATED_COLUMNS);
+    for column in (REPEATED_COLUMNS + 1..LEN).filter(|column| rows.iter().any(|row| !row[*column].is_empty())) {
         if part(first..column + 1).lines().any(|line| line.chars().count() > LINE_LEN_MAX) {
             text.push_str(&part(first..column));
             first = column;

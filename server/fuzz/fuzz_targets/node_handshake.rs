@@ -29,7 +29,7 @@ fn frame_of(message: &[u8]) -> Frame<'_> {
 }
 
 /// Runs a handshake, applying `changes` to message number `victim` (0 to 2). Returns whether all arrived unchanged.
-fn shake(victim: u8, changes: &[u8]) -> Result<bool, HelloError> {
+fn run_tampered_handshake(victim: u8, changes: &[u8]) -> Result<bool, HelloError> {
     let mut is_intact = true;
     let mut carry = |number, bytes: Vec<u8>| {
         let (frame, _) = frame::decode(&bytes, HELLO_LEN_MAX).unwrap().unwrap();
@@ -47,7 +47,7 @@ fn shake(victim: u8, changes: &[u8]) -> Result<bool, HelloError> {
 
 fuzz_target!(|input: &[u8]| {
     match input {
-        [victim @ 0..3, changes @ ..] => assert_ne!(shake(*victim, changes), Ok(false)),
+        [victim @ 0..3, changes @ ..] => assert_ne!(run_tampered_handshake(*victim, changes), Ok(false)),
         [3, hello @ ..] => assert!(Accepter::start(local(2)).unwrap().0.on_frame(frame_of(hello)).is_err()),
         [_, greeting @ ..] => {
             let _ = frame::decode(greeting, HELLO_LEN_MAX);

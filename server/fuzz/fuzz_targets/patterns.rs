@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rondache_fuzz::{check_in_lua, pieces};
+use rondache_fuzz::{assert_script_returns_true, pieces};
 
 /// Patterns and subjects are cut to this length, because the time of a match can grow exponentially.
 const LEN_MAX: usize = 16;
@@ -16,5 +16,8 @@ fuzz_target!(|input: &[u8]| {
         -- In Lua 5.1 a pattern ends at a zero byte, unless `find` takes it as plain text.
         if not (is_found and is_matched and is_replaced) or pattern:find('%z') then return true end
         return (first ~= nil) == (match ~= nil) and (first ~= nil) == (count > 0) and (last or 0) <= #subject";
-    check_in_lua(script, &pieces(input).map(|piece| &piece[..piece.len().min(LEN_MAX)]).collect::<Vec<_>>());
+    assert_script_returns_true(
+        script,
+        &pieces(input).map(|piece| &piece[..piece.len().min(LEN_MAX)]).collect::<Vec<_>>(),
+    );
 });

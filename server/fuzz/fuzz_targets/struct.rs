@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rondache_fuzz::{check_in_lua, pieces};
+use rondache_fuzz::{assert_script_returns_true, pieces};
 
 fuzz_target!(|input: &[u8]| {
     let script = "local format, data = ARGV[1] or '', ARGV[2] or ''
@@ -11,5 +11,5 @@ fuzz_target!(|input: &[u8]| {
         local values = {pcall(struct.unpack, format, data, ARGV[3])}
         if not values[1] then return type(values[2]) == 'string' end
         return ARGV[3] ~= nil or values[#values] <= #data + 1";
-    check_in_lua(script, &pieces(input).collect::<Vec<_>>());
+    assert_script_returns_true(script, &pieces(input).collect::<Vec<_>>());
 });

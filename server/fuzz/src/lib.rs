@@ -90,7 +90,7 @@ impl World {
 }
 
 /// Runs a script with these arguments. Panics unless it returns `true`.
-pub fn check_in_lua(script: &str, arguments: &[&[u8]]) {
+pub fn assert_script_returns_true(script: &str, arguments: &[&[u8]]) {
     let script = format!("return assert((function() {script} end)()) and 'it holds'");
     let words = [&[b"EVAL_RO".as_slice(), script.as_bytes(), b"1", OWN_KEY], arguments].concat();
     let request = rondache_protocol::resp::client::encode_request(&words);

@@ -22,7 +22,7 @@ pub enum ForwardFailure {
     Down,
     /// Too many bytes of requests wait for owners. Nothing was executed.
     #[error("TRYAGAIN Too many requests wait for slots that are changing their owners; nothing was executed")]
-    TooManyWait,
+    TooManyWaitingRequests,
     /// The request was sent, and no reply came.
     #[error(
         "UNKNOWN The outcome of this command is not known: its slot's owner went away or did not answer in time, so the \
@@ -48,7 +48,7 @@ pub enum ForwardFailure {
     Busy,
     /// Two owners in a row have died while this read was at them. It may crash nodes, so it is not sent to a third.
     #[error("ERR two nodes have died while they had this request, so it is not sent to a third")]
-    TwoDeaths,
+    TwoOwnersDied,
     /// The command was split over slots, and the replies to its other parts already fill the size limit.
     #[error("ERR the reply exceeds the maximum allowed size")]
     ReplyTooLarge,
@@ -67,7 +67,7 @@ impl ForwardFailure {
             Self::Unreachable
                 | Self::BetweenOwners
                 | Self::Down
-                | Self::TooManyWait
+                | Self::TooManyWaitingRequests
                 | Self::TooFewReplicas
                 | Self::Busy
         )

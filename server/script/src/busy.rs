@@ -80,7 +80,7 @@ pub struct BusyScripts {
     list: Mutex<Vec<Arc<OverdueScript>>>,
     /// The kind and time of the last kill by a control message. It lets the forwarded KILL command that follows reply
     /// OK. Lock order: after `list`.
-    killed_ahead: Mutex<Option<(Kind, Instant)>>,
+    last_kill_by_message: Mutex<Option<(Kind, Instant)>>,
 }
 
 impl BusyScripts {
@@ -131,7 +131,7 @@ impl BusyScripts {
     pub fn kill_on_cluster_message(&self, kind: Kind) {
         for overdue in self.list.lock().iter() {
             if overdue.kind == kind && !overdue.has_written.load(Relaxed) && !overdue.is_killed.swap(true, Relaxed) {
-                *self.killed_ahead.lock() = Some((kind, Instant::now()));
+                *self.last_kill_by_message.lock() = Some((kind, Instant::now()));
             }
         }
     }
@@ -142,7 +142,7 @@ impl BusyScripts {
     /// None is running, or all of them have already written.
     pub fn kill(&self, kind: Kind) -> Result<(), CommandError> {
         let list = self.list.lock();
-        let ahead = self.killed_ahead.lock().take_if(|(killed, _)| *killed == kind);
+        let ahead = self.last_kill_by_message.lock().take_if(|(killed, _)| *killed == kind);
         if list.is_empty() && ahead.is_some_and(|(_, at)| at.elapsed() < KILL_COMMAND_LAG_MAX) {
             return Ok(());
         }

@@ -81,13 +81,13 @@ pub struct Script {
     /// Whether the script has ever accessed keys that were not declared in KEYS.
     pub reach: SharedKeyUsage,
     /// The id of the [`ScriptCache`] it belongs to. A process may run several nodes.
-    of_texts: u64,
+    script_cache_id: u64,
     /// Cleared when the script leaves the cache, so that threads stop using their compiled copies of it.
     is_known: AtomicBool,
     /// Whether the script comes from SCRIPT LOAD.
     is_loaded: AtomicBool,
     /// Whether the script was ever called with EVALSHA.
-    is_named: AtomicBool,
+    was_called_by_digest: AtomicBool,
     /// The cache's LRU clock, [`ScriptCache::newest`], at the script's last use.
     used_at: AtomicU64,
 }
@@ -104,7 +104,7 @@ impl Script {
 
     /// Whether the script belongs to `texts`, and has not been dropped.
     pub(crate) fn is_cached_in(&self, texts: &ScriptCache) -> bool {
-        self.of_texts == texts.id && self.is_cached()
+        self.script_cache_id == texts.id && self.is_cached()
     }
 
     /// The digest as an argument of EVALSHA.
@@ -162,8 +162,8 @@ impl ScriptCache {
     /// `EVAL_SCRIPTS_MAX` are sent. Each 32 KiB of text count as one more script.
     #[inline]
     pub fn should_share_after_evalsha(&self, script: &Script) -> bool {
-        !script.is_named.load(Relaxed)
-            && !script.is_named.swap(true, Relaxed)
+        !script.was_called_by_digest.load(Relaxed)
+            && !script.was_called_by_digest.swap(true, Relaxed)
             && !script.is_loaded.load(Relaxed)
             && self.shared.fetch_add(1 + script.text.len() as u64 / (32 * 1024), Relaxed) < EVAL_SCRIPTS_MAX as u64
     }
@@ -193,10 +193,10 @@ impl ScriptCache {
             flags,
             code_at,
             reach: SharedKeyUsage::default(),
-            of_texts: self.id,
+            script_cache_id: self.id,
             is_known: AtomicBool::new(true),
             is_loaded: AtomicBool::new(loaded),
-            is_named: AtomicBool::new(false),
+            was_called_by_digest: AtomicBool::new(false),
             used_at: AtomicU64::new(self.newest.fetch_add(1, Relaxed) + 1),
         });
         self.len.fetch_add(text.len() as u64, Relaxed);
@@ -205,7 +205,7 @@ impl ScriptCache {
     }
 
     /// Evicts the least recently used scripts from EVAL, until their texts take at most `bytes_max` bytes together.
-    pub fn shrink_evaluated_to(&self, bytes_max: usize) {
+    pub fn shrink_eval_scripts_to(&self, bytes_max: usize) {
         // Check the total size first, which is cheap. `evict_lru_if_full` visits all scripts, even those of SCRIPT
         // LOAD.
         while self.len.load(Relaxed) > bytes_max as u64 && self.evict_lru_if_full(&mut self.by_digest.lock(), bytes_max)

@@ -75,15 +75,15 @@ struct Queue {
     /// When an entry was last added to the empty queue (by [`clock::boot_ms`]).
     waiting_since_ms: AtomicU64,
     /// When the worker's runtime last ran a timer (by [`clock::boot_ms`]).
-    beat_ms: AtomicU64,
+    last_heartbeat_ms: AtomicU64,
 }
 
 impl Queue {
     /// Starts a worker, and returns its queue.
     fn start_worker(node: &Arc<Node>, index: usize) -> io::Result<(Arc<Self>, thread::JoinHandle<()>)> {
         let (sender, receiver) = mpsc::channel(WORKER_QUEUE_LEN_MAX);
-        let (waiting_since_ms, beat_ms) = (AtomicU64::new(0), AtomicU64::new(clock::boot_ms()));
-        let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since_ms, beat_ms });
+        let (waiting_since_ms, last_heartbeat_ms) = (AtomicU64::new(0), AtomicU64::new(clock::boot_ms()));
+        let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since_ms, last_heartbeat_ms });
         let (runtime, of_thread) = (node.memory.build_metered_runtime()?, (node.clone(), queue.clone()));
         let thread = node
             .memory
@@ -96,7 +96,7 @@ impl Queue {
     }
 
     fn ms_since_heartbeat(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.beat_ms.load(Ordering::Relaxed))
+        now_ms.saturating_sub(self.last_heartbeat_ms.load(Ordering::Relaxed))
     }
 
     fn is_worker_unresponsive(&self, node: &Node, now_ms: u64) -> bool {
@@ -242,7 +242,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
     WORKER.set(Some(worker));
     runtime.block_on(async {
         let beating = queue.clone();
-        let on_beat = move || beating.beat_ms.store(clock::boot_ms(), Ordering::Relaxed);
+        let on_beat = move || beating.last_heartbeat_ms.store(clock::boot_ms(), Ordering::Relaxed);
         tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, on_beat));
         let tracker = tokio_util::task::TaskTracker::new();
         if index == 0 {

@@ -124,7 +124,7 @@ impl<'e> EntryNode<'e> {
         let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
         // Send the client's address and name if a request may enter the owner's slow log. A client with a name always
         // sends them, because the owner may log even fast commands.
-        remote.client = (remote.is_timed || !name.is_empty()).then_some((client.addr, name));
+        remote.client = (remote.may_enter_slow_log || !name.is_empty()).then_some((client.addr, name));
         if self.session.read_wait.is_over {
             remote.end_read_wait();
         }
@@ -467,7 +467,7 @@ impl RemoteRequestCollector for RemoteBatch {
             Some(spec) if executor.ks.is_shielding() => with_shield_reader(executor, spec, planned, new_request, self),
             _ => new_request,
         };
-        self.is_timed |= spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));
+        self.may_enter_slow_log |= spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));
         let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
         match place {
             ExecutionTarget::Here => {}

@@ -299,7 +299,7 @@ impl LinkServer {
                     if count == 1 {
                         out.truncate(start);
                         late::append_blocked_state_frames(forward.id, &blocked, out);
-                        self.reply_later(forward.id, &group.manner, blocked);
+                        self.spawn_reply_when_unblocked(forward.id, &group.manner, blocked);
                         return Ok(());
                     }
                     // Cancel the blocked request: it is invalid, because a blocking request must be alone in its frame.
@@ -341,7 +341,7 @@ impl LinkServer {
     }
 
     /// Spawns a task that replies to frame `id` when its blocked request ends. Such a frame has only that request.
-    fn reply_later(&mut self, id: u64, manner: &RequestOptions, blocked: BlockedHandle) {
+    fn spawn_reply_when_unblocked(&mut self, id: u64, manner: &RequestOptions, blocked: BlockedHandle) {
         let ended = CancellationToken::new();
         // Register the wait so that it can be cancelled. A read that waits for a load has no client id, and ends soon
         // anyway.

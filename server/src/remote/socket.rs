@@ -212,7 +212,7 @@ impl FrameReassembler {
         each: impl FnMut(Frame<'_>) -> io::Result<()>,
     ) -> Poll<io::Result<()>> {
         if self.pending.is_empty() {
-            let len = ready!(poll_once(cx, stream, scratch))?;
+            let len = ready!(poll_read_some(cx, stream, scratch))?;
             let bytes = scratch.get(..len).unwrap_or_default();
             let used = for_each_complete_frame(bytes, each)?;
             if used < len {
@@ -224,7 +224,7 @@ impl FrameReassembler {
         let before = self.pending.len();
         self.pending.resize(before + before.clamp(READ_SIZE_MIN, READ_SIZE_MAX), 0);
         self.charge.set_if_large(self.pending.capacity());
-        let read = poll_once(cx, stream, self.pending.get_mut(before..).unwrap_or_default());
+        let read = poll_read_some(cx, stream, self.pending.get_mut(before..).unwrap_or_default());
         let len = if let Poll::Ready(Ok(len)) = &read { *len } else { 0 };
         self.pending.truncate(before + len);
         ready!(read)?;
@@ -242,7 +242,7 @@ impl FrameReassembler {
     }
 }
 
-fn poll_once(cx: &mut Context<'_>, stream: &mut BusStream, buf: &mut [u8]) -> Poll<io::Result<usize>> {
+fn poll_read_some(cx: &mut Context<'_>, stream: &mut BusStream, buf: &mut [u8]) -> Poll<io::Result<usize>> {
     let mut buf = ReadBuf::new(buf);
     ready!(Pin::new(stream).poll_read(cx, &mut buf))?;
     let len = buf.filled().len();

@@ -80,7 +80,7 @@ struct Scratch {
     /// The slots for which a record of the current frame was refused. The owner is notified only once per frame.
     refused: Vec<u16>,
     /// The number of evictions among the current frame's effects.
-    deleted: usize,
+    eviction_count: usize,
     /// The number of effects of the current frame that were executed.
     applied: u64,
     arriving: KeyCountEstimator,
@@ -248,7 +248,7 @@ impl Applier {
             node.memory.grant_rebalance_bonus();
             node.memory.raise_limit_for_uncompressed_keys(&node.store);
         }
-        node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.deleted));
+        node.memory.note_deleted_by_owners(std::mem::take(&mut self.scratch.eviction_count));
         Ok(())
     }
 }
@@ -458,7 +458,7 @@ impl FrameApplier<'_, '_, '_> {
             client_id: u64::from(!is_eviction),
             ..REPLICA_COMMAND_CONTEXT
         });
-        self.scratch.deleted += usize::from(is_eviction);
+        self.scratch.eviction_count += usize::from(is_eviction);
         self.session.db = usize::from(head.db);
         let out = &mut self.scratch.out;
         out.clear();

@@ -28,7 +28,7 @@ pub(super) struct Inbound {
     begun: BTreeMap<u16, StartedReplica>,
     connections: usize,
     /// Whether the peer was declared dead. This state is then reset when its last connection closes.
-    is_closed: bool,
+    is_peer_dead: bool,
 }
 
 /// A notice to the owner that a record was refused: its frame's position in the stream, how far the slot's replica had
@@ -46,7 +46,7 @@ struct StartedReplica {
     /// The session of the stream that feeds the replica. `None`: no stream does.
     session: Option<u64>,
     /// For how many checks in a row (about one per second) no stream has fed the replica.
-    looks: u8,
+    checks_without_stream: u8,
 }
 
 impl Inbound {
@@ -68,19 +68,19 @@ impl Inbound {
 
     pub(super) fn disconnected(&mut self) {
         self.connections -= 1;
-        self.end_if_closed();
+        self.reset_if_dead_and_disconnected();
     }
 
     /// Records that the replicas of the dead peer's slots get no more effects from this stream. The stream's state is
     /// reset only once its connections have closed, because the peer may in fact be alive and begin new copies.
     pub(super) fn on_peer_declared_dead(&mut self) {
         self.begun.values_mut().for_each(|begun| begun.session = None);
-        self.is_closed = true;
-        self.end_if_closed();
+        self.is_peer_dead = true;
+        self.reset_if_dead_and_disconnected();
     }
 
-    fn end_if_closed(&mut self) {
-        if self.is_closed && self.connections == 0 {
+    fn reset_if_dead_and_disconnected(&mut self) {
+        if self.is_peer_dead && self.connections == 0 {
             *self = self.take_for_new_session(0);
         }
     }
@@ -88,7 +88,7 @@ impl Inbound {
     /// Records that this stream has started a replica of the slot, and forgets the slot's last refusal.
     pub(super) fn note_replica_started(&mut self, slot: u16, epoch: u64) {
         self.refusals.remove(&slot);
-        self.begun.insert(slot, StartedReplica { epoch, session: Some(self.session), looks: 0 });
+        self.begun.insert(slot, StartedReplica { epoch, session: Some(self.session), checks_without_stream: 0 });
     }
 
     /// Returns the slot and epoch of each replica that no stream has fed for `CHECKS_UNTIL_ABANDONED` calls, and
@@ -98,8 +98,8 @@ impl Inbound {
         let mut abandoned = Vec::new();
         self.begun.retain(|slot, begun| {
             let is_fed = begun.session.is_some() && begun.session == current;
-            begun.looks = if is_fed { 0 } else { begun.looks + 1 };
-            let is_abandoned = begun.looks >= CHECKS_UNTIL_ABANDONED;
+            begun.checks_without_stream = if is_fed { 0 } else { begun.checks_without_stream + 1 };
+            let is_abandoned = begun.checks_without_stream >= CHECKS_UNTIL_ABANDONED;
             if is_abandoned {
                 abandoned.push((*slot, begun.epoch));
             }

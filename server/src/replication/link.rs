@@ -349,16 +349,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn busy_streams_do_not_lengthen_each_others_turns() {
-        const OF_CLIENTS: Duration = Duration::from_millis(5);
+        const CLIENT_WORK_TIME: Duration = Duration::from_millis(5);
         let (mut waiting, mut running) = (TimeSlice { left: Duration::ZERO }, TimeSlice { left: TIME_SLICE_MIN });
         for _ in 0..10 {
             let other_tasks = async {
                 let time = running.left;
                 running.spend(time);
-                tokio::time::advance(time + OF_CLIENTS).await;
+                tokio::time::advance(time + CLIENT_WORK_TIME).await;
             };
             tokio::join!(waiting.yield_if_over(), other_tasks);
-            assert_eq!(waiting.left, OF_CLIENTS);
+            assert_eq!(waiting.left, CLIENT_WORK_TIME);
             std::mem::swap(&mut waiting, &mut running);
         }
     }

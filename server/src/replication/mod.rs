@@ -207,7 +207,7 @@ impl Replication {
         let streams = self.streams();
         self.node.memory.set_has_full_replica(streams.iter().any(|stream| stream.is_replica_full()));
         for stream in streams {
-            if stream.take_overflow() {
+            if stream.take_overflow_flag() {
                 self.losses.lock().has_overflowed = true;
                 if let Some(peer) = peer_of(&stream.to).filter(|peer| !peer.is_dead) {
                     self.node.cluster.problems.raise(
@@ -295,7 +295,7 @@ impl Replication {
                 Ack::Applied { position } => outgoing.acknowledge(position),
                 Ack::Refused { slot, position, at, reason } => self.on_refused(outgoing, slot, position, (at, reason)),
                 Ack::Shed { share, is_full, is_behind } => {
-                    outgoing.is_replica_behind.store(is_behind, Relaxed);
+                    outgoing.is_replica_compressing.store(is_behind, Relaxed);
                     self.evict_for_replica(outgoing, share, is_full);
                 }
             }
@@ -361,7 +361,7 @@ struct PeerAcks {
     /// The sum of the acknowledged positions of all streams to the peer, at the last check.
     acked: u64,
     /// For how many checks (one per second) `acked` has not changed although records were waiting.
-    silent_beats: u8,
+    checks_without_ack: u8,
 }
 
 impl Replication {
@@ -375,7 +375,7 @@ impl Replication {
             let is_waiting = streams.iter().any(|stream| stream.lag(0).records > 0);
             let heard = reach.0.entry(*peer).or_default();
             let is_silent = is_waiting && heard.acked == acked;
-            heard.silent_beats = if is_silent { heard.silent_beats.saturating_add(1) } else { 0 };
+            heard.checks_without_ack = if is_silent { heard.checks_without_ack.saturating_add(1) } else { 0 };
             heard.acked = acked;
         }
     }
@@ -387,7 +387,7 @@ impl Replication {
         reach
             .0
             .iter()
-            .filter(|(_, heard)| heard.silent_beats >= HEARTBEATS_UNTIL_UNREACHABLE)
+            .filter(|(_, heard)| heard.checks_without_ack >= HEARTBEATS_UNTIL_UNREACHABLE)
             .map(|(peer, _)| *peer)
             .collect()
     }

@@ -157,7 +157,7 @@ impl Mover {
     pub(crate) fn step(&mut self, bytes_per_s: u64, now_ms: u64) -> Step {
         let Some((slot, to)) = self.current.take().or_else(|| self.start_next_slot_copy(now_ms)) else {
             self.windows.clear();
-            return if self.full_peers().is_empty() { Step::Idle } else { Step::Wait(FULL_PEER_SLEEP_MS) };
+            return if self.peers_out_of_memory().is_empty() { Step::Idle } else { Step::Wait(FULL_PEER_SLEEP_MS) };
         };
         let wait_ms = self.pace.wait_ms(bytes_per_s, now_ms);
         if wait_ms > 0 {
@@ -166,7 +166,7 @@ impl Mover {
         }
         let backlog_max = if self.replication.node.memory.backlog().is_half_full() { 0 } else { BACKLOG_BYTES_MAX };
         let outgoing = self.replication.get_or_open_stream(to, slot);
-        if outgoing.lag(now_ms).bytes > backlog_max || outgoing.is_replica_behind.load(Relaxed) {
+        if outgoing.lag(now_ms).bytes > backlog_max || outgoing.is_replica_compressing.load(Relaxed) {
             // The target node is behind. Put this copy at the end of the queue, so that copies to other nodes can
             // proceed.
             let mut fills = self.replication.fills.lock();
@@ -246,8 +246,8 @@ impl Mover {
     }
 
     /// The peers that are at their `maxmemory`, and for which nothing may be evicted.
-    fn full_peers(&self) -> Vec<Identity> {
-        if !self.replication.node.memory.has_full_replica() {
+    fn peers_out_of_memory(&self) -> Vec<Identity> {
+        if !self.replication.node.memory.has_replica_out_of_memory() {
             return Vec::new();
         }
         self.replication.streams().iter().filter(|stream| stream.is_replica_full()).map(|stream| stream.to).collect()
@@ -256,7 +256,7 @@ impl Mover {
     /// Takes the next slot copy from the queue. Prefers a slot that writes are waiting for (`write-acks`). Copies to
     /// full peers stay queued.
     fn pop_slot_copy(&self) -> Option<(u16, Identity)> {
-        let (awaited, full) = (&self.replication.node.cluster.awaited, self.full_peers());
+        let (awaited, full) = (&self.replication.node.cluster.awaited, self.peers_out_of_memory());
         let mut fills = self.replication.fills.lock();
         let first = fills.iter().position(|(_, to)| !full.contains(to))?;
         if awaited.is_empty() {

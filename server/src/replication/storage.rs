@@ -49,12 +49,12 @@ pub struct NodeStorage {
     /// When [`NodeStorage::maintain_change_lists`] was last called, by the boot clock.
     last_upkeep_ms: u64,
     /// Since when the cluster has been healthy, by the boot clock.
-    calm_since_ms: u64,
+    healthy_since_ms: u64,
     /// Changes before this time are dropped from the change lists.
     kept_from_ms: u64,
     /// The coordinator's orders that were deferred because the slot's shard was locked, oldest first. Bound: a few per
     /// slot, because a node whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
-    late: BTreeMap<u16, Vec<Order>>,
+    deferred_orders: BTreeMap<u16, Vec<Order>>,
     /// The number of keys that were deleted as a precaution, because a change list had overflowed.
     pub(crate) doubtful_keys: u64,
 }
@@ -75,9 +75,9 @@ impl NodeStorage {
             has_new_routes: false,
             must_invalidate_clients: false,
             last_upkeep_ms: 0,
-            calm_since_ms: 0,
+            healthy_since_ms: 0,
             kept_from_ms: 0,
-            late: BTreeMap::new(),
+            deferred_orders: BTreeMap::new(),
             doubtful_keys: 0,
         }
     }
@@ -96,12 +96,12 @@ impl NodeStorage {
 
     /// Whether all orders so far are carried out.
     pub(crate) fn has_no_deferred_orders(&self) -> bool {
-        self.late.is_empty()
+        self.deferred_orders.is_empty()
     }
 
     /// Carries out deferred orders whose shards are free now. Call it at least with every tick.
     pub(crate) fn retry_deferred(&mut self) {
-        for (slot, orders) in std::mem::take(&mut self.late) {
+        for (slot, orders) in std::mem::take(&mut self.deferred_orders) {
             self.execute_or_defer(slot, orders);
         }
     }
@@ -186,7 +186,7 @@ impl NodeStorage {
             if orders.contains(&Order::Park) { control.replica_streams() } else { Vec::new() }
         });
         let Some(parked) = parked else {
-            self.late.insert(slot, orders);
+            self.deferred_orders.insert(slot, orders);
             return;
         };
         // After parking a slot, report at once which replicas have all its effects, so that the handoff can proceed.
@@ -205,13 +205,13 @@ impl NodeStorage {
     /// Changes the slot's state in the store. Returns `None` if the slot's shard stays locked.
     fn try_with_slot_control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
         // If orders are already deferred, do not wait: other shards may be locked, too, and the waits would add up.
-        let patience = if self.late.is_empty() { LOCK_TIMEOUT } else { Duration::ZERO };
+        let patience = if self.deferred_orders.is_empty() { LOCK_TIMEOUT } else { Duration::ZERO };
         self.replication.node.store.try_with_slot_control(slot, Instant::now() + patience, change)
     }
 
     /// Reads the slot's state in the store. `None` if the slot has deferred orders, or its shard stays locked.
     fn try_read_slot_state<R>(&self, slot: u16, read: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
-        if self.late.contains_key(&slot) { None } else { self.try_with_slot_control(slot, read) }
+        if self.deferred_orders.contains_key(&slot) { None } else { self.try_with_slot_control(slot, read) }
     }
 
     /// Sets the clock and the limits of the change lists. Call it with every tick. `is_stable`: the cluster is healthy,
@@ -222,10 +222,10 @@ impl NodeStorage {
         // Restart the healthy period also after a long gap between calls: the process was frozen, so `is_stable` may be
         // outdated.
         if !is_stable || now_ms > self.last_upkeep_ms + pause_ms + CHANGE_LIST_RETENTION_MS {
-            self.calm_since_ms = now_ms;
+            self.healthy_since_ms = now_ms;
         }
         self.last_upkeep_ms = now_ms;
-        if now_ms >= self.calm_since_ms + STABLE_BEFORE_TRIM_MS {
+        if now_ms >= self.healthy_since_ms + STABLE_BEFORE_TRIM_MS {
             let lag_ms = self.replication.lag((self.now_ms)()).ms;
             self.kept_from_ms = now_ms.saturating_sub(lag_ms + CHANGE_LIST_RETENTION_MS).max(self.kept_from_ms);
         }
@@ -256,8 +256,8 @@ impl Storage for NodeStorage {
             node.store.set_records_effects(true);
             node.memory.prolong_rebalance_bonus();
         }
-        match self.late.get_mut(&slot) {
-            Some(late) => late.extend(orders),
+        match self.deferred_orders.get_mut(&slot) {
+            Some(deferred_orders) => deferred_orders.extend(orders),
             None => self.execute_or_defer(slot, orders),
         }
     }

@@ -37,7 +37,7 @@ pub(super) async fn run(node: Arc<Node>) {
         if !node.activity.is_idle() || count.is_multiple_of(IDLE_TICKS_PER_MEASUREMENT) {
             node.memory.tick();
         }
-        if node.memory.is_limit_moving() {
+        if node.memory.has_pending_limit_change() {
             node.stay_awake();
         }
         node.memory.advance_kept_keys_scan(&node.store, &node.settings.load(), KEPT_KEY_SCAN_STEPS_PER_TICK);

@@ -130,7 +130,7 @@ impl ExpiryRounds {
             ks.offer_leases_of(rule);
             blocking::serve_blocked_after_background_work(node, &mut ks);
         }
-        self.stats.add_keyspace(&ks.take_counts());
+        self.stats.add_keyspace_counts(&ks.take_counts());
         let us = started.elapsed().as_micros() as u64;
         node.housekeeping.busy_us.fetch_add(us, Relaxed);
         if (1..=us / 1000).contains(&settings.latency_threshold_ms) {

@@ -29,7 +29,7 @@ use crate::remote::worker::Worker;
 pub struct LocalNode {
     node: Arc<Node>,
     /// The pool of idle execution contexts. Locked only to take or return one, never while a command runs.
-    seats: Arc<Mutex<Vec<CallContext>>>,
+    idle_contexts: Arc<Mutex<Vec<CallContext>>>,
 }
 
 /// The execution context of one caller: worker state, session and buffers. There is one per concurrent caller.
@@ -51,7 +51,7 @@ impl LocalNode {
     /// Access to the keys of `node`.
     #[must_use]
     pub fn new(node: &Arc<Node>) -> Self {
-        Self { node: node.clone(), seats: Arc::default() }
+        Self { node: node.clone(), idle_contexts: Arc::default() }
     }
 
     /// Executes one request, a RESP array of strings, and appends the reply in RESP3. `name` is the command's name.
@@ -64,34 +64,34 @@ impl LocalNode {
             return false;
         }
         let visit = self.node.memory.meter_current_thread();
-        let mut seat = self.seats.lock().pop().unwrap_or_else(|| CallContext::new(&self.node));
+        let mut call_context = self.idle_contexts.lock().pop().unwrap_or_else(|| CallContext::new(&self.node));
         // If a command has panicked, its `CallContext` is discarded, because its state may be inconsistent.
-        let outcome = seat.run(&self.node, request);
+        let outcome = call_context.run(&self.node, request);
         let has_panicked = outcome.is_none();
-        let is_answered = outcome.unwrap_or(true) && !seat.reply.starts_with(b"-MOVED ");
-        let (seat, visit) = match is_answered {
+        let is_answered = outcome.unwrap_or(true) && !call_context.reply.starts_with(b"-MOVED ");
+        let (call_context, visit) = match is_answered {
             // Pause metering while copying, so that the caller's buffer does not count as the node's memory.
             true => {
                 drop(visit);
-                reply.extend_from_slice(&seat.reply);
-                (seat, self.node.memory.meter_current_thread())
+                reply.extend_from_slice(&call_context.reply);
+                (call_context, self.node.memory.meter_current_thread())
             }
-            false => (seat, visit),
+            false => (call_context, visit),
         };
         if !has_panicked {
-            self.return_to_pool(seat);
+            self.return_to_pool(call_context);
         }
         drop(visit);
         is_answered
     }
 
-    fn return_to_pool(&self, mut seat: CallContext) {
-        if seat.reply.capacity() > REPLY_BUFFER_RETAINED_MAX {
-            seat.reply = Vec::new();
+    fn return_to_pool(&self, mut call_context: CallContext) {
+        if call_context.reply.capacity() > REPLY_BUFFER_RETAINED_MAX {
+            call_context.reply = Vec::new();
         }
-        let mut seats = self.seats.lock();
-        if seats.len() < IDLE_CONTEXTS_MAX {
-            seats.push(seat);
+        let mut idle_contexts = self.idle_contexts.lock();
+        if idle_contexts.len() < IDLE_CONTEXTS_MAX {
+            idle_contexts.push(call_context);
         }
     }
 

@@ -49,7 +49,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
                 biased;
                 () = node.shutdown.cancelled() => return,
                 () = ticks.tick() => observer.tick(&node),
-                Some(received) = inbox.recv() => node.on_survey(received),
+                Some(received) = inbox.recv() => node.on_survey_message(received),
             }
         }
     };

@@ -26,7 +26,7 @@ impl Sockets {
     pub(super) fn bind(settings: &mut Settings) -> Result<(Self, cluster_thread::Sockets), StartError> {
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
         if plain.main.is_empty() && tls.main.is_empty() && settings.unix_socket.is_empty() {
-            return Err(StartError::Nowhere);
+            return Err(StartError::NoClientPort);
         }
         let backlog = settings.tcp_backlog;
         let mut clients = Vec::new();

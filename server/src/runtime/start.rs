@@ -79,7 +79,7 @@ pub enum StartError {
     },
     /// There is no port for clients.
     #[error("Configured to not listen anywhere, exiting: without --port there must be a --tls-port or a --unixsocket")]
-    Nowhere,
+    NoClientPort,
     /// The certificate or the key cannot be used.
     #[error("Failed to configure TLS: {0}")]
     Tls(#[from] TlsError),
@@ -221,7 +221,7 @@ impl RunningNode {
         node.startup_bytes.get_or_init(|| node.memory.used_bytes());
         let ports = std::mem::take(&mut sockets.clients);
         threads.push(observing::spawn(&node, sockets.admin).map_err(give_up)?);
-        threads.push(start_control(&node, catalog).map_err(give_up)?);
+        threads.push(start_control_thread(&node, catalog).map_err(give_up)?);
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings, is_loading);
         let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
@@ -430,7 +430,7 @@ fn start_listener(
 }
 
 /// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
-fn start_control(node: &Arc<Node>, catalog: Option<CatalogFile>) -> io::Result<thread::JoinHandle<()>> {
+fn start_control_thread(node: &Arc<Node>, catalog: Option<CatalogFile>) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
     memory.spawn_metered_thread("control", move || {
         runtime.block_on(run_control_tasks(node, catalog));

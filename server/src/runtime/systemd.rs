@@ -7,20 +7,20 @@ use std::{env, sync::Arc, time::Duration};
 use rondache_node::{Node, peers::status::ClusterStatus};
 use sd_notify::NotifyState;
 
-const INTERVAL: Duration = Duration::from_millis(250);
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(250);
 /// How far each progress report extends systemd's start or stop timeout.
 const TIMEOUT_EXTENSION_US: u32 = 60_000_000;
 
 /// Reports the node's state to systemd until the process ends. Returns at once if the process does not run under
 /// systemd.
 pub async fn report(node: Arc<Node>) {
-    let (mut was_ready, mut ticks) = (false, node.activity.ticks(INTERVAL));
+    let (mut was_ready, mut ticks) = (false, node.activity.ticks(NOTIFY_INTERVAL));
     while env::var_os("NOTIFY_SOCKET").is_some() {
         ticks.tick().await;
         let _visit = node.memory.meter_current_thread();
         let (status, is_ready) = (node.cluster.status(&node.settings.load()), node.is_ready());
         let is_leaving = node.cluster.control.is_leaving();
-        let text = describe(&status);
+        let text = systemctl_status_line(&status);
         let is_moving = status.rebalancing.slots_moving > 0;
         let uses_disk =
             node.snapshots.is_loading() || node.snapshots.saving.is_locked() && node.shutdown.is_cancelled();
@@ -43,7 +43,7 @@ pub async fn report(node: Arc<Node>) {
 }
 
 /// One line for `systemctl status`.
-fn describe(status: &ClusterStatus) -> String {
+fn systemctl_status_line(status: &ClusterStatus) -> String {
     if status.cluster_id.is_empty() {
         return "looking for its cluster; the log says what it has found".to_owned();
     }

@@ -111,7 +111,7 @@ fn survivors_make_replicas_again_until_one_is_left() {
 
 #[test]
 fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
-    run_all(Scenario::Parted, &[Checked(Linearizable)]);
+    run_all(Scenario::SingleLinkCut, &[Checked(Linearizable)]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use rondache_linearizable::Action;
 
 use super::{
     clients::{CheckedKey, MinorityReply},
-    scenarios::SETTLE_MS,
+    scenarios::SETTLE_TIMEOUT_MS,
     world::World,
 };
 
@@ -32,14 +32,14 @@ pub(super) fn cut_in_two(world: &mut World) {
     check_minority_replies(world, cut_ms + QUORUM_LOSS_DETECTION_MS..healed_ms, &owners);
     let ms = world.random.u64(0..3_000);
     world.run(ms);
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
 }
 
 /// Checks the replies of nodes without a quorum, to requests that were sent after all of them had noticed it. They must
 /// refuse writes. They may serve reads of slots that they owned before the cut, but the values must not change.
 fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners: &BTreeMap<u16, usize>) {
     let mut values: BTreeMap<(usize, CheckedKey), Action> = BTreeMap::new();
-    for MinorityReply { host, ask, called_ms, told_ms, outcome } in &world.history.told {
+    for MinorityReply { host, ask, called_ms, told_ms, outcome } in &world.history.minority_replies {
         if !while_ms.contains(called_ms) || !while_ms.contains(told_ms) {
             continue;
         }

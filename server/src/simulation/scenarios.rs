@@ -32,7 +32,7 @@ pub(super) enum Scenario {
     /// replicate the slots.
     Dwindling,
     /// Two nodes cannot reach each other, but all others reach both. No client sees an error.
-    Parted,
+    SingleLinkCut,
     /// As `Rough`, while replicas are short of memory and their owners evict.
     Pressure,
     /// All nodes are killed and started again in any order, sometimes during a partition. They must become one cluster.
@@ -59,7 +59,7 @@ pub(super) enum Scenario {
 }
 
 /// How long a cluster may take to recover.
-pub(super) const SETTLE_MS: u64 = 60_000;
+pub(super) const SETTLE_TIMEOUT_MS: u64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
 const FORGET_AFTER: Duration = Duration::from_secs(12);
 
@@ -99,7 +99,7 @@ impl Scenario {
             | Self::Isolation
             | Self::Faltering
             | Self::Dwindling
-            | Self::Parted
+            | Self::SingleLinkCut
             | Self::Returning
             | Self::Flapping
             | Self::Upgrade
@@ -114,11 +114,12 @@ impl Scenario {
         );
         world.set_clients_running(false);
         world.start(nodes);
-        world.settle(SETTLE_MS);
+        world.settle(SETTLE_TIMEOUT_MS);
         world.history.unfilled_slots = world.options.slots;
         world.write_canary_keys();
         world.set_clients_running(true);
-        world.is_strict = matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::Parted | Self::Upgrade);
+        world.is_strict =
+            matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::SingleLinkCut | Self::Upgrade);
         if self == Self::Upgrade {
             world.play_upgrade_and_rollback(|world| {
                 play_single_fault(world);
@@ -137,7 +138,7 @@ impl Scenario {
                 Self::Majority => cut_in_two(world),
                 Self::Faltering => play_brief_recovery_then_failure(world),
                 Self::Dwindling => play_permanent_node_loss(world),
-                Self::Parted => play_single_link_cut(world),
+                Self::SingleLinkCut => play_single_link_cut(world),
                 Self::LostClaim => play_lost_ownership_claim(world),
                 Self::Split => play_partition(world),
                 Self::Returning => play_return_then_crash(world),
@@ -146,7 +147,7 @@ impl Scenario {
             }
             world.end_round();
             world.history.cut_off.clear();
-            world.history.told.clear();
+            world.history.minority_replies.clear();
         }
         recover(world);
         world.end_round();
@@ -160,7 +161,7 @@ impl Scenario {
 fn recover(world: &mut World) {
     world.heal();
     world.restart_all();
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
 }
 
 fn play_single_fault(world: &mut World) {
@@ -198,7 +199,7 @@ fn play_single_fault(world: &mut World) {
     }
     let ms = world.random.u64(200..2_000);
     world.run(ms);
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
     world.heal();
 }
 
@@ -328,7 +329,7 @@ fn play_node_isolation(world: &mut World) {
         return;
     }
     let host = world.random_active_host();
-    world.avoided.insert(host);
+    world.hosts_without_clients.insert(host);
     // Let the commands in progress finish before the host is cut off.
     world.run(500);
     let side = BTreeSet::from([host]);
@@ -339,8 +340,8 @@ fn play_node_isolation(world: &mut World) {
     world.heal();
     let ms = world.random.u64(0..3_000);
     world.run(ms);
-    world.settle(SETTLE_MS);
-    world.avoided.clear();
+    world.settle(SETTLE_TIMEOUT_MS);
+    world.hosts_without_clients.clear();
 }
 
 fn play_brief_recovery_then_failure(world: &mut World) {
@@ -350,7 +351,7 @@ fn play_brief_recovery_then_failure(world: &mut World) {
     let ms = world.random.u64(500..2_000);
     world.run(ms);
     world.set_clients_running(false);
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
     let host = world.random_active_host();
     let is_killed = world.random.bool();
     for _ in 0..if is_killed { 1 } else { 2 } {
@@ -368,7 +369,7 @@ fn play_brief_recovery_then_failure(world: &mut World) {
     if is_killed {
         world.kill_if_quorum_remains(host);
     }
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
     world.set_clients_running(true);
     recover(world);
 }
@@ -399,7 +400,7 @@ fn play_single_link_cut(world: &mut World) {
     let ms = world.random.u64(0..8_000);
     world.run(ms);
     world.heal();
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
 }
 
 fn play_crash_of_all_nodes(world: &mut World) {
@@ -416,7 +417,7 @@ fn play_crash_of_all_nodes(world: &mut World) {
         world.run(ms);
     }
     world.heal();
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
 }
 
 /// Applies `act` to all hosts in a random order: at once, or with pauses.
@@ -438,7 +439,7 @@ fn play_cluster_restart(world: &mut World) {
         world.hosts.iter().for_each(|host| host.disk.set_full(false));
         for_each_host_in_random_order(world, World::terminate);
         let is_running = |world: &World| world.hosts.iter().any(|host| host.node.is_some());
-        world.run_while(SETTLE_MS, is_running);
+        world.run_while(SETTLE_TIMEOUT_MS, is_running);
         if is_running(world) {
             world.fail("a node does not stop");
         }
@@ -450,12 +451,12 @@ fn play_cluster_restart(world: &mut World) {
         let ms = world.random.u64(..5_000);
         world.run(ms);
     }
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
 }
 
 fn play_restart_while_isolated(world: &mut World) {
     let host = world.random_active_host();
-    world.avoided.insert(host);
+    world.hosts_without_clients.insert(host);
     world.run(500);
     world.cut_off(&BTreeSet::from([host]), false);
     world.kill(host);
@@ -463,8 +464,8 @@ fn play_restart_while_isolated(world: &mut World) {
     let ms = world.random.u64(500..10_000);
     world.run(ms);
     world.heal();
-    world.settle(SETTLE_MS);
-    world.avoided.clear();
+    world.settle(SETTLE_TIMEOUT_MS);
+    world.hosts_without_clients.clear();
 }
 
 /// Makes a replica switch to the epoch of a new owner that no other node ever learns of. It is injected directly,
@@ -479,7 +480,7 @@ fn play_lost_ownership_claim(world: &mut World) {
     });
     world.run(REPLICATED_AFTER_MS);
     world.check_replica_counts();
-    world.settle(SETTLE_MS);
+    world.settle(SETTLE_TIMEOUT_MS);
 }
 
 fn random_partition_side(world: &mut World) -> BTreeSet<usize> {

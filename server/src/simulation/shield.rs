@@ -7,7 +7,7 @@ use rondache_cluster::simulation;
 use super::{
     SEEDS,
     clients::look_aside::{CONVERGENCE_TIME_MS, WAIT_MS},
-    scenarios::SETTLE_MS,
+    scenarios::SETTLE_TIMEOUT_MS,
     world::{Options, World},
 };
 
@@ -26,7 +26,7 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
             World::new(seed, Options { is_shielded: true, write_acks: 0, clients: 20, ..Options::default() });
         world.set_clients_running(false);
         world.start(4);
-        world.settle(SETTLE_MS);
+        world.settle(SETTLE_TIMEOUT_MS);
         world.set_clients_running(true);
         for allows_concurrent_loads in [false, true] {
             world.look_aside.allows_concurrent_loads = allows_concurrent_loads;
@@ -44,7 +44,7 @@ fn change_owners(world: &mut World) {
     world.look_aside.is_writing = true;
     // Keep clients away from this host: a DEL that is lost with its entry node would leave a stale value, through no
     // fault of the cache.
-    world.avoided.insert(host);
+    world.hosts_without_clients.insert(host);
     world.run(2_000);
     match world.random.u8(..4) {
         0 => world.terminate_if_enough_remain(host),
@@ -64,7 +64,7 @@ fn change_owners(world: &mut World) {
     world.run(CONVERGENCE_TIME_MS + 1_000);
     world.heal();
     world.restart_all();
-    world.settle(SETTLE_MS);
-    world.avoided.clear();
+    world.settle(SETTLE_TIMEOUT_MS);
+    world.hosts_without_clients.clear();
     assert!(world.look_aside.compared > compared + 50, "too few values were compared to show anything");
 }

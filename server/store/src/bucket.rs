@@ -118,7 +118,7 @@ impl Bucket {
 
     /// Whether 255 or more entries have overflowed from this bucket into later ones. That does not happen while hashes
     /// are evenly spread.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_overflow_saturated(&self) -> bool {
         self.overflow.load(Relaxed) == u8::MAX
     }
 

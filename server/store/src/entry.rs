@@ -537,7 +537,7 @@ impl EntryBox {
         // collection's pages are probably as sparse as the entry's.
         if let Some(object) = self.object_mut().filter(|object| object.is_quick_to_copy())
             && object
-                .typical_block()
+                .block_for_defrag_check()
                 .filter(|block| !block.is_empty())
                 .is_some_and(|block| must_move(block.as_ptr(), block.len()))
                 | moves

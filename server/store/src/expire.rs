@@ -123,7 +123,7 @@ impl Sweeper {
         // A new sweep resets `deadline_min_ms`, so that it collects the deadlines that are set while the sweep runs.
         let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
             position: 0,
-            rest_min_ms: u64::MAX,
+            remaining_deadline_min_ms: u64::MAX,
             from_ms: std::mem::replace(&mut database.deadline_min_ms, u64::MAX),
         });
         let mut next = Some(sweep.position);
@@ -141,7 +141,7 @@ impl Sweeper {
                         due_lens.push(entry.key().len());
                     }
                     Some(deadline_ms) => {
-                        sweep.rest_min_ms = sweep.rest_min_ms.min(deadline_ms);
+                        sweep.remaining_deadline_min_ms = sweep.remaining_deadline_min_ms.min(deadline_ms);
                         // If the key is past its TTL but kept by a `STALE` rule, invalidate it in client-side caches.
                         // Otherwise clients might never read it from the node, and so never reload it.
                         if let Some(observer) =
@@ -172,7 +172,7 @@ impl Sweeper {
                 database.sweep = Some(sweep);
             }
             None => {
-                database.deadline_min_ms = database.deadline_min_ms.min(sweep.rest_min_ms);
+                database.deadline_min_ms = database.deadline_min_ms.min(sweep.remaining_deadline_min_ms);
                 database.table.shrink_if_sparse();
             }
         }

@@ -196,12 +196,12 @@ impl Object {
 
     /// The heap block whose page defragmentation checks, to decide whether to move the whole collection: its only
     /// block, or the largest block of a hash's fields.
-    pub(crate) fn typical_block(&self) -> Option<&[u8]> {
+    pub(crate) fn block_for_defrag_check(&self) -> Option<&[u8]> {
         match self {
             Object::List(value) => value.single_heap_block(),
             Object::Set(value) => value.single_heap_block(),
             Object::ZSet(value) => value.single_heap_block(),
-            Object::Hash(value) => value.typical_block(),
+            Object::Hash(value) => value.block_for_defrag_check(),
             Object::Stream(_) => None,
         }
     }

@@ -48,7 +48,7 @@ pub(crate) struct ExpirySweepProgress {
     /// The next position to examine.
     pub(crate) position: u32,
     /// The earliest deadline among the keys that this sweep has examined and not removed.
-    pub(crate) rest_min_ms: u64,
+    pub(crate) remaining_deadline_min_ms: u64,
     /// The lower bound of the deadlines before this sweep. An earlier sweep has seen the keys that expired before it.
     pub(crate) from_ms: u64,
 }

@@ -144,13 +144,13 @@ impl Demo {
             let mut command = rondache_command(&["demo", "--port", &port.to_string()]);
             let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
             let mut demo = Self { out: BufReader::new(process.stdout.take().unwrap()), process };
-            demo.read_scene().map(|text| (demo, port, text))
+            demo.read_until_menu().map(|text| (demo, port, text))
         };
         (first..).step_by(500).take(4).find_map(start).unwrap()
     }
 
     /// The output up to the next menu. `None`: the demo has ended.
-    fn read_scene(&mut self) -> Option<String> {
+    fn read_until_menu(&mut self) -> Option<String> {
         let mut text = String::new();
         while !text.contains("Ctrl-C") {
             (self.out.read_line(&mut text).unwrap() > 0).then_some(())?;
@@ -160,7 +160,7 @@ impl Demo {
 
     fn press_key(&mut self, key: u8) -> String {
         self.process.stdin.as_ref().unwrap().write_all(&[key]).unwrap();
-        self.read_scene().unwrap()
+        self.read_until_menu().unwrap()
     }
 }
 

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use super::cluster::Cluster;
 use super::drivers::Contender;
-use super::worker::TurnResult;
+use super::worker::ClientRoundResult;
 use super::{ClientArgs, client_error};
 use crate::error::{Context, Result};
 use crate::output::{Cell, Table, print_note};
@@ -38,7 +38,7 @@ pub(super) fn measure(args: &ClientArgs) -> Result<Table> {
 }
 
 impl Samples {
-    fn add(&mut self, turn: &TurnResult, requests: u64) {
+    fn add(&mut self, turn: &ClientRoundResult, requests: u64) {
         let requests = requests as f64;
         self.throughput.push(requests / (turn.elapsed_ns as f64 / 1e9));
         self.cpu_us.push(turn.cpu_ns as f64 / 1e3 / requests);
@@ -49,7 +49,7 @@ impl Samples {
 }
 
 /// Measures one client for one round, in a child process.
-fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender) -> Result<TurnResult> {
+fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender) -> Result<ClientRoundResult> {
     let program = std::env::current_exe().context(|| "finding this program".into())?;
     let figures = [
         ("--tasks", args.tasks.to_string()),
@@ -67,7 +67,7 @@ fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender
     if !done.status.success() {
         return Err(wrong());
     }
-    TurnResult::parse(&String::from_utf8_lossy(&done.stdout)).ok_or_else(wrong)
+    ClientRoundResult::parse(&String::from_utf8_lossy(&done.stdout)).ok_or_else(wrong)
 }
 
 fn results_table(args: &ClientArgs, contenders: &[Contender], samples: &[Samples]) -> Table {

@@ -41,7 +41,7 @@ pub struct WorkerArgs {
 }
 
 /// The measurements of one client in one round.
-pub(super) struct TurnResult {
+pub(super) struct ClientRoundResult {
     pub(super) errors: u64,
     pub(super) elapsed_ns: u64,
     pub(super) cpu_ns: u64,
@@ -54,12 +54,12 @@ pub(super) struct TurnResult {
 /// # Errors
 /// The client cannot connect.
 pub fn run(args: &WorkerArgs) -> Result<()> {
-    let turn = block_on(args.threads, measure_turn(args))?;
+    let turn = block_on(args.threads, measure_client_round(args))?;
     let line = [turn.errors, turn.elapsed_ns, turn.cpu_ns, turn.p50_ns, turn.p99_ns].map(|figure| figure.to_string());
     crate::output::print_line(&line.join(" "))
 }
 
-impl TurnResult {
+impl ClientRoundResult {
     /// Reads what [`run`] printed.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let figures: Vec<u64> = text.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
@@ -68,7 +68,7 @@ impl TurnResult {
     }
 }
 
-async fn measure_turn(args: &WorkerArgs) -> Result<TurnResult> {
+async fn measure_client_round(args: &WorkerArgs) -> Result<ClientRoundResult> {
     let driver = ConnectedClient::connect(args.contender, &args.nodes).await?;
     // Opens connections to all nodes and warms up memory before anything is measured.
     run_request_tasks(&driver, args, args.requests / 20 + 1).await?;
@@ -76,7 +76,7 @@ async fn measure_turn(args: &WorkerArgs) -> Result<TurnResult> {
     let (cpu_before, began) = (usage::cpu_ns(pid)?, Instant::now());
     let (errors, latencies) = run_request_tasks(&driver, args, args.requests).await?;
     let (elapsed, cpu_after) = (began.elapsed(), usage::cpu_ns(pid)?);
-    Ok(TurnResult {
+    Ok(ClientRoundResult {
         errors,
         elapsed_ns: elapsed.as_nanos() as u64,
         cpu_ns: cpu_after.saturating_sub(cpu_before),
@@ -132,12 +132,12 @@ fn new_histogram() -> Result<Histogram<u64>> {
 
 #[cfg(test)]
 mod tests {
-    use super::TurnResult;
+    use super::ClientRoundResult;
 
     #[test]
     fn turn_parses_only_five_figures() {
-        assert_eq!(TurnResult::parse("0 10 20 30 40\n").map(|turn| (turn.cpu_ns, turn.p99_ns)), Some((20, 40)));
-        assert!(TurnResult::parse("0 10 20 30").is_none());
-        assert!(TurnResult::parse("error").is_none());
+        assert_eq!(ClientRoundResult::parse("0 10 20 30 40\n").map(|turn| (turn.cpu_ns, turn.p99_ns)), Some((20, 40)));
+        assert!(ClientRoundResult::parse("0 10 20 30").is_none());
+        assert!(ClientRoundResult::parse("error").is_none());
     }
 }

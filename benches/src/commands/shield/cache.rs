@@ -20,13 +20,13 @@ pub(super) const LEASE: Duration = Duration::from_secs(3);
 pub(super) struct CacheServers {
     servers: Vec<Server>,
     /// The number of calls of [`CacheServers::stop_or_restart_last_node`].
-    disturbances: u32,
+    stop_or_restart_count: u32,
 }
 
 impl CacheServers {
     /// Starts the servers. Rondache gets a shield rule with these `options` for the prefix `page:`.
     pub(super) fn start(spec: &ServerSpec, options: &str) -> Result<Self> {
-        let mut cache = Self { servers: Vec::new(), disturbances: 0 };
+        let mut cache = Self { servers: Vec::new(), stop_or_restart_count: 0 };
         if spec.dialect != Dialect::Rondache {
             cache.servers.push(Server::start(spec, &CorePlacement::unpinned())?);
             return Ok(cache);
@@ -101,7 +101,7 @@ impl CacheServers {
     /// there is only one server.
     pub(super) fn stop_or_restart_last_node(&mut self) -> Result<()> {
         let [_, .., last] = self.servers.as_mut_slice() else { return Ok(()) };
-        match self.disturbances % 4 {
+        match self.stop_or_restart_count % 4 {
             0 => guard::kill(last.pid),
             2 => guard::send_sigterm(last.pid),
             _ => {
@@ -109,7 +109,7 @@ impl CacheServers {
                 *last = Server::start_at(&last.spec, &CorePlacement::unpinned(), last.addr)?;
             }
         }
-        self.disturbances += 1;
+        self.stop_or_restart_count += 1;
         Ok(())
     }
 }

@@ -56,7 +56,7 @@ struct CellStats {
     /// The longest time by which a request exceeded the load time, ignoring the first second.
     delay: Duration,
     /// Whether a caller got an outdated value three `LEASE`s after the last write.
-    is_wrong: bool,
+    saw_outdated_value: bool,
 }
 
 /// Measures all servers. Returns a table for each load time.
@@ -101,7 +101,7 @@ fn results_table(title: String, results: &[Vec<CellStats>]) -> Table {
 impl CellStats {
     fn describe(&self, event: KeyEvent) -> String {
         let remarks = [
-            self.is_wrong.then(|| " wrong".to_owned()),
+            self.saw_outdated_value.then(|| " wrong".to_owned()),
             (self.failures > 0).then(|| format!(" ({} fail)", self.failures)),
             (event == KeyEvent::Absent && self.delay.as_millis() > 50)
                 .then(|| format!(" (+{} ms)", self.delay.as_millis())),
@@ -174,7 +174,7 @@ impl Cell {
         for seen in tasks.join_all().await {
             all.failures += seen.failures;
             all.delay = all.delay.max(seen.delay);
-            all.is_wrong |= seen.is_wrong;
+            all.saw_outdated_value |= seen.saw_outdated_value;
         }
         Ok(CellStats { loads: origin.loads.load(Relaxed), ..all })
     }
@@ -229,7 +229,7 @@ impl Cell {
             let asked = Instant::now();
             match callers.get_or_load(caller, &key, &origin).await {
                 Ok(Some(value)) if wave + 4 * READ_WAVE_INTERVAL >= end => {
-                    seen.is_wrong |= !value.starts_with(&format!("{} ", origin.version.load(Relaxed)));
+                    seen.saw_outdated_value |= !value.starts_with(&format!("{} ", origin.version.load(Relaxed)));
                 }
                 Ok(_) => {}
                 Err(_) => seen.failures += 1,

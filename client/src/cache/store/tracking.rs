@@ -65,7 +65,7 @@ struct InvalidationStream {
     /// Counts the times that invalidations may have been missed. A value cached under an older count is no longer used.
     gaps: AtomicU64,
     /// All invalidations up to this time, in ms since `began`, have arrived.
-    complete_ms: AtomicU64,
+    received_until_ms: AtomicU64,
 }
 
 /// Kept with a locally cached value, to check that its invalidation message cannot have been missed.
@@ -77,8 +77,9 @@ pub(crate) struct TrackingGuarantee {
 impl TrackingGuarantee {
     #[inline]
     pub(crate) fn is_valid_at(&self, now: Instant) -> bool {
-        let InvalidationStream { began, gaps, complete_ms, .. } = &*self.reports;
-        now - *began < Duration::from_millis(complete_ms.load(SeqCst)) + STALENESS_MAX && gaps.load(SeqCst) == self.gaps
+        let InvalidationStream { began, gaps, received_until_ms, .. } = &*self.reports;
+        now - *began < Duration::from_millis(received_until_ms.load(SeqCst)) + STALENESS_MAX
+            && gaps.load(SeqCst) == self.gaps
     }
 }
 
@@ -124,7 +125,7 @@ impl TrackingConn {
         let sent_ms = self.reports.began.elapsed().as_millis() as u64;
         let outcome = self.conn.request(Payload::One(cmd), std::time::Instant::now() + STALENESS_MAX).await?;
         if matches!(outcome, Outcome::One(_)) {
-            self.reports.complete_ms.fetch_max(sent_ms, SeqCst);
+            self.reports.received_until_ms.fetch_max(sent_ms, SeqCst);
         }
         Ok(outcome)
     }
@@ -153,7 +154,7 @@ impl TrackingConn {
 #[derive(Default)]
 pub(super) struct Tracker {
     /// Each tracking connection with the task that watches it.
-    feeds: Mutex<Vec<(Arc<TrackingConn>, AbortOnDropHandle<()>)>>,
+    tracking_conns: Mutex<Vec<(Arc<TrackingConn>, AbortOnDropHandle<()>)>>,
     has_warned: OnceLock<()>,
 }
 
@@ -190,23 +191,23 @@ impl Tracker {
         owner: &Arc<NodeLink>,
         listeners: &Arc<Listeners>,
     ) -> Arc<TrackingConn> {
-        let mut feeds = self.feeds.lock();
-        feeds.retain(|(_, watcher)| !watcher.is_finished());
-        if let Some((feed, _)) = feeds.iter().find(|(feed, _)| Arc::ptr_eq(&feed.owner, owner)) {
+        let mut tracking_conns = self.tracking_conns.lock();
+        tracking_conns.retain(|(_, watcher)| !watcher.is_finished());
+        if let Some((feed, _)) = tracking_conns.iter().find(|(feed, _)| Arc::ptr_eq(&feed.owner, owner)) {
             return Arc::clone(feed);
         }
         let reports = Arc::new(InvalidationStream {
             listeners: Arc::clone(listeners),
             began: Instant::now(),
             gaps: 0.into(),
-            complete_ms: 0.into(),
+            received_until_ms: 0.into(),
         });
         let mut config = LinkConfig { reads_replicas: false, ..inner.config.link.clone() };
         config.observers.push(reports.clone());
         let conn = Conn::new(owner.addr.clone(), Arc::new(config), Arc::clone(&inner.runtime));
         let feed = Arc::new(TrackingConn { owner: Arc::clone(owner), conn, reports });
         let watcher = tokio::spawn(Arc::clone(&feed).ping_until_owner_changes(Arc::clone(inner), inner.topology()));
-        feeds.push((Arc::clone(&feed), AbortOnDropHandle::new(watcher)));
+        tracking_conns.push((Arc::clone(&feed), AbortOnDropHandle::new(watcher)));
         feed
     }
 }

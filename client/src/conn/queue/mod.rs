@@ -105,7 +105,7 @@ struct PendingRequest {
     replies_left: u32,
     /// The node may have executed the request once this many bytes were written, counted from the start of the
     /// connection.
-    committed_at: u64,
+    executable_after_bytes: u64,
     deadline: Instant,
     /// The encoded request of a GET that was not sent, because it shares the reply of an equal GET before it. If that
     /// reply is null, these bytes are sent after all.
@@ -151,7 +151,7 @@ pub(crate) struct Queue {
     driver: Option<Waker>,
     driver_awake: bool,
     /// Wakes the callers that wait for room in the queue.
-    for_room: Vec<Waker>,
+    room_waiters: Vec<Waker>,
     /// The number of failed attempts to connect in a row.
     pub(crate) failures: u32,
     /// Forbids reconnecting, because the node holds state for this connection, such as watched keys.
@@ -174,7 +174,7 @@ impl Queue {
             earliest: None,
             driver: None,
             driver_awake: false,
-            for_room: Vec::new(),
+            room_waiters: Vec::new(),
             failures: 0,
             is_pinned: false,
         }
@@ -223,7 +223,7 @@ impl Queue {
         self.out.truncate(at);
         (self.mergeable_at, self.enqueued_bytes) = (Some(before), self.enqueued_bytes - len);
         if let Some(pending) = self.in_flight.back_mut() {
-            (pending.merged, pending.committed_at) = (Some(request), self.enqueued_bytes);
+            (pending.merged, pending.executable_after_bytes) = (Some(request), self.enqueued_bytes);
         }
     }
 
@@ -261,9 +261,15 @@ impl Queue {
     fn append(&mut self, slot: u32, commands: u32, deadline: Instant, encode: impl FnOnce(&mut Vec<u8>) -> usize) {
         let before = self.out.len();
         let first_len = encode(&mut self.out);
-        let committed_at = self.enqueued_bytes + first_len as u64;
+        let executable_after_bytes = self.enqueued_bytes + first_len as u64;
         self.enqueued_bytes += (self.out.len() - before) as u64;
-        self.in_flight.push_back(PendingRequest { slot, replies_left: commands, committed_at, deadline, merged: None });
+        self.in_flight.push_back(PendingRequest {
+            slot,
+            replies_left: commands,
+            executable_after_bytes,
+            deadline,
+            merged: None,
+        });
         self.mergeable_at = None;
         if self.earliest.is_none_or(|earliest| deadline < earliest) {
             self.earliest = Some(deadline);
@@ -348,8 +354,8 @@ impl Queue {
         if !matches!(self.check_can_enqueue(), Err(Refusal::Busy(_))) {
             return true;
         }
-        if !self.for_room.iter().any(|known| known.will_wake(waker)) {
-            self.for_room.push(waker.clone());
+        if !self.room_waiters.iter().any(|known| known.will_wake(waker)) {
+            self.room_waiters.push(waker.clone());
         }
         false
     }
@@ -376,7 +382,7 @@ impl Queue {
         if self.in_flight.is_empty() {
             self.earliest = None;
         }
-        wakers.append(&mut self.for_room);
+        wakers.append(&mut self.room_waiters);
         Ok(())
     }
 
@@ -408,14 +414,18 @@ impl Queue {
         for pending in self.in_flight.drain(..) {
             if let Some(slot) = self.slots.get_mut(pending.slot as usize) {
                 let kind = FailureKind::Link(why.clone());
-                store_failure(slot, |replies| Failure { kind, sent: written >= pending.committed_at, replies }, wakers);
+                store_failure(
+                    slot,
+                    |replies| Failure { kind, sent: written >= pending.executable_after_bytes, replies },
+                    wakers,
+                );
             }
         }
         (self.out, self.mergeable_at) = (Vec::new(), None);
         (self.taken_len, self.enqueued_bytes) = (0, 0);
         self.earliest = None;
         (self.driver, self.driver_awake) = (None, false);
-        wakers.append(&mut self.for_room);
+        wakers.append(&mut self.room_waiters);
     }
 
     /// Swaps the queued bytes into `empty`, for writing to the socket. The bytes of the previous call must all be

@@ -80,7 +80,7 @@ pub(crate) struct CircuitBreaker {
     is_closed: AtomicBool,
     /// Whether the breaker is closed and the window has no failures. In this usual case recording a success takes no
     /// lock.
-    is_well: AtomicBool,
+    is_closed_without_failures: AtomicBool,
     /// The state and its counters. Held for nanoseconds, and never together with another lock.
     inner: Mutex<Inner>,
 }
@@ -107,7 +107,12 @@ impl CircuitBreaker {
     pub(crate) fn new(config: BreakerConfig, now: Instant) -> Self {
         let window = ErrorRateWindow::new(config.window, now);
         let inner = Inner { phase: Phase::Closed, consecutive_failures: 0, times_opened: 0, window };
-        Self { config, is_closed: AtomicBool::new(true), is_well: AtomicBool::new(true), inner: Mutex::new(inner) }
+        Self {
+            config,
+            is_closed: AtomicBool::new(true),
+            is_closed_without_failures: AtomicBool::new(true),
+            inner: Mutex::new(inner),
+        }
     }
 
     /// Whether the breaker is closed. Takes no lock, so the result may be slightly outdated.
@@ -120,7 +125,7 @@ impl CircuitBreaker {
     /// no lock.
     #[inline]
     pub(crate) fn has_no_recent_failures(&self) -> bool {
-        self.is_well.load(Ordering::Relaxed)
+        self.is_closed_without_failures.load(Ordering::Relaxed)
     }
 
     /// Decides whether a request may be sent to the node. After [`Admission::Pass`] and [`Admission::Probe`] the caller
@@ -161,7 +166,7 @@ impl CircuitBreaker {
             Phase::Closed => {
                 inner.window.record(true, now);
                 if inner.window.requests_and_failures().1 == 0 {
-                    self.is_well.store(true, Ordering::Relaxed);
+                    self.is_closed_without_failures.store(true, Ordering::Relaxed);
                 }
             }
             // Ignore a late reply to a request that was sent before the breaker opened.
@@ -185,7 +190,7 @@ impl CircuitBreaker {
     /// opened the breaker. Returns `false` if it was open or half open before.
     pub(crate) fn record_failure(&self, now: Instant, rng: &mut fastrand::Rng) -> bool {
         let mut inner = self.inner.lock();
-        self.is_well.store(false, Ordering::Relaxed);
+        self.is_closed_without_failures.store(false, Ordering::Relaxed);
         match inner.phase {
             Phase::Closed => {
                 inner.consecutive_failures += 1;

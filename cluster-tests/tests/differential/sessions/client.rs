@@ -24,7 +24,7 @@ pub(super) struct Client {
     pub(super) id: i64,
     pub(super) received: Received,
     /// Whether the reply to `BARRIER`, the PING that ends each step, is still outstanding.
-    pub(super) is_busy: bool,
+    pub(super) is_barrier_pending: bool,
 }
 
 impl Client {
@@ -32,22 +32,22 @@ impl Client {
         let mut wire = Wire::connect(addr);
         let id = wire.query_text("CLIENT ID").parse().expect("an id");
         wire.transport().set_read_timeout(Some(timeout)).expect("a socket option");
-        Self { wire, id, received: Received::default(), is_busy: false }
+        Self { wire, id, received: Received::default(), is_barrier_pending: false }
     }
 
     /// Sends the commands in one write, followed by the `BARRIER` PING whose reply marks their end.
     pub(super) fn send(&mut self, commands: &[String]) {
         self.wire.send_all(&commands.iter().map(String::as_str).chain([BARRIER]).collect::<Vec<_>>());
-        self.is_busy = true;
+        self.is_barrier_pending = true;
     }
 
     /// Receives replies and pushes until the reply to the `BARRIER` PING, or until the timeout.
     pub(super) fn receive_until_barrier(&mut self) {
-        while self.is_busy && self.receive() {}
+        while self.is_barrier_pending && self.receive() {}
         // Send a second PING: Valkey sends BCAST invalidations only after the reply to the first.
-        if !self.is_busy {
+        if !self.is_barrier_pending {
             self.send(&[]);
-            while self.is_busy && self.receive() {}
+            while self.is_barrier_pending && self.receive() {}
         }
     }
 
@@ -59,7 +59,7 @@ impl Client {
                 return true;
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
-            Err(_) => (self.received.is_closed, self.is_busy) = (true, false),
+            Err(_) => (self.received.is_closed, self.is_barrier_pending) = (true, false),
         }
         false
     }
@@ -73,7 +73,7 @@ impl Client {
         let received = &mut self.received;
         let mut invalidate = |key| _ = received.invalidated.insert(key, received.replies.len());
         match texts.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            ["barrier"] | ["pong", "barrier"] => self.is_busy = false,
+            ["barrier"] | ["pong", "barrier"] => self.is_barrier_pending = false,
             ["invalidate", _] | ["message", "__redis__:invalidate", _] => match items.last() {
                 Some(Value::Array(keys)) => keys.iter().map(text_of).for_each(invalidate),
                 _ => invalidate("*".to_owned()),

@@ -185,7 +185,7 @@ impl SessionComparer {
 
     fn step(&mut self, step: &Step, timeout: Duration) -> Result<(), String> {
         let sender = step.connection;
-        if self.valkey.clients[sender].is_busy {
+        if self.valkey.clients[sender].is_barrier_pending {
             return Ok(());
         }
         self.ids.extend(self.valkey.clients.iter().zip(&self.rondache.clients).map(|(one, other)| (one.id, other.id)));
@@ -286,7 +286,7 @@ impl SessionComparer {
             };
             found.messages.len() >= expected.messages.len() && expected.invalidated.keys().all(is_dropped)
         };
-        while !subject.is_busy && !has_pushes(&subject.received) && subject.receive() {}
+        while !subject.is_barrier_pending && !has_pushes(&subject.received) && subject.receive() {}
         let mut found = mem::take(&mut subject.received);
         if self.owner.is_some() && at == step.connection {
             zero_publish_counts(&step.commands, &mut expected.replies);
@@ -298,8 +298,8 @@ impl SessionComparer {
                 && found.messages == expected.messages
                 && (may_invalidate_more || found.invalidated.keys().eq(expected.invalidated.keys()));
         let are_replies_same = are_replies_equivalent(&expected.replies, &found.replies, &self.ids);
-        if !are_pushes_same || !are_replies_same || found.is_closed != is_closed || subject.is_busy {
-            let end = if subject.is_busy { ", and then no reply" } else { "" };
+        if !are_pushes_same || !are_replies_same || found.is_closed != is_closed || subject.is_barrier_pending {
+            let end = if subject.is_barrier_pending { ", and then no reply" } else { "" };
             return Err(format!("#{at} received\n  from Valkey:   {expected:?}\n  from Rondache: {found:?}{end}"));
         }
         Ok((expected, found))

@@ -273,8 +273,10 @@ fn read_record(bytes: &[u8]) -> Result<Record<'_>, ReplicateError> {
     let record = match kind {
         kind::EFFECT => Record::Effect(read_effect(&mut reader)?),
         kind::ENTRY => Record::Entry(read_entry(&mut reader)?),
-        kind::WROTE => Record::Wrote { slot: reader.slot()?, epoch: reader.u64()?, write: read_write(&mut reader)? },
-        kind::FILL_BEGIN => Record::FillBegin(Box::new(read_fill(&mut reader)?)),
+        kind::WROTE => {
+            Record::Wrote { slot: reader.slot()?, epoch: reader.u64()?, write: read_write_with_reply(&mut reader)? }
+        }
+        kind::FILL_BEGIN => Record::FillBegin(Box::new(read_slot_copy_start(&mut reader)?)),
         kind::FILL_END => Record::FillEnd { slot: reader.slot()?, at: read_position(&mut reader)? },
         kind::LEAD => Record::Lead { slot: reader.slot()?, epoch: reader.u64()?, before: read_position(&mut reader)? },
         kind::DROP => Record::Drop { slot: reader.slot()?, epoch: reader.u64()? },
@@ -299,7 +301,7 @@ fn read_position(reader: &mut Reader<'_>) -> Result<SlotPosition, ReplicateError
     Ok(SlotPosition { epoch: reader.u64()?, seq: reader.u64()? })
 }
 
-fn read_write<'a>(reader: &mut Reader<'a>) -> Result<WriteWithReply<'a>, ReplicateError> {
+fn read_write_with_reply<'a>(reader: &mut Reader<'a>) -> Result<WriteWithReply<'a>, ReplicateError> {
     let id = WriteId { origin: reader.u64()?, number: reader.u64()? };
     let has_reply = reader.u8()? != 0;
     let reply = reader.length_prefixed_bytes()?;
@@ -310,7 +312,7 @@ fn read_effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, ReplicateError
     let flags = reader.u8()?;
     let (slot, db) = (reader.slot()?, reader.u8()?);
     let (at, now_ms) = (read_position(reader)?, reader.u64()?);
-    let write = if flags & HAS_WRITE != 0 { Some(read_write(reader)?) } else { None };
+    let write = if flags & HAS_WRITE != 0 { Some(read_write_with_reply(reader)?) } else { None };
     let words = EffectWords::new(std::mem::take(&mut reader.0))?;
     Ok(Effect { head: EffectHead { slot, at, db, now_ms, write }, words })
 }
@@ -325,7 +327,7 @@ fn read_entry<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateErr
     Ok(KeyRecord { slot, epoch, db, deadline_ms, access, key, payload })
 }
 
-fn read_fill<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>, ReplicateError> {
+fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>, ReplicateError> {
     let (slot, at, epochs) = (reader.slot()?, read_position(reader)?, reader.u8()?);
     if usize::from(epochs) > HISTORY_LEN_MAX {
         return Err(ReplicateError::Field(kind::FILL_BEGIN));
@@ -371,7 +373,7 @@ fn put_bytes(buf: &mut Vec<u8>, bytes: &[u8]) {
     buf.extend_from_slice(bytes);
 }
 
-fn put_write(buf: &mut Vec<u8>, write: &WriteWithReply<'_>) {
+fn put_write_with_reply(buf: &mut Vec<u8>, write: &WriteWithReply<'_>) {
     buf.extend_from_slice(&write.id.origin.to_le_bytes());
     buf.extend_from_slice(&write.id.number.to_le_bytes());
     buf.push(u8::from(write.reply.is_some()));
@@ -403,7 +405,7 @@ pub fn put_effect(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[u8]) {
         fixed[20..28].copy_from_slice(&head.now_ms.to_le_bytes());
         buf.extend_from_slice(&fixed);
         if let Some(write) = &head.write {
-            put_write(buf, write);
+            put_write_with_reply(buf, write);
         }
         buf.extend_from_slice(words);
     });
@@ -438,7 +440,7 @@ pub fn put_write_reply(buf: &mut Vec<u8>, slot: u16, epoch: u64, write: &WriteWi
     put_record(buf, kind::WROTE, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         buf.extend_from_slice(&epoch.to_le_bytes());
-        put_write(buf, write);
+        put_write_with_reply(buf, write);
     });
 }
 

@@ -150,7 +150,7 @@ impl ReplyDecoder {
         let mut consumed = 0;
         loop {
             let rest = buf.get(consumed..).unwrap_or_default();
-            let Some((item, len)) = self.take_item(rest)? else {
+            let Some((item, len)) = self.take_line_or_bulk(rest)? else {
                 return Ok(Decoded { consumed, value: None });
             };
             consumed += len;
@@ -180,7 +180,7 @@ impl ReplyDecoder {
     }
 
     /// Reads the next line, or the body of a pending bulk string. Returns it with the number of bytes that it takes.
-    fn take_item(&mut self, rest: &[u8]) -> Result<Option<(ParsedLine, usize)>, DecodeError> {
+    fn take_line_or_bulk(&mut self, rest: &[u8]) -> Result<Option<(ParsedLine, usize)>, DecodeError> {
         if let Some((kind, len)) = self.bulk {
             let Some(text) = self.take_bulk(rest, len)? else {
                 return Ok(None);
@@ -197,7 +197,7 @@ impl ReplyDecoder {
         let Some(line) = self.take_line(line)? else {
             return Ok(None);
         };
-        Ok(Some((self.read_line(kind, line)?, line.len() + 3)))
+        Ok(Some((self.parse_reply_line(kind, line)?, line.len() + 3)))
     }
 
     /// The string at the front, if it has arrived completely with its line end.
@@ -239,7 +239,7 @@ impl ReplyDecoder {
         }
     }
 
-    fn read_line(&self, kind: u8, line: &[u8]) -> Result<ParsedLine, DecodeError> {
+    fn parse_reply_line(&self, kind: u8, line: &[u8]) -> Result<ParsedLine, DecodeError> {
         let text = || Bytes::copy_from_slice(line);
         let value = match kind {
             b'+' => Value::Simple(text()),

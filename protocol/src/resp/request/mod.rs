@@ -159,7 +159,7 @@ pub enum ParseStep {
 
 /// An argument that has arrived only in part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenBulk {
+pub struct IncompleteBulk {
     /// The argument's index in the request.
     pub index: usize,
     /// Where the argument's bytes begin, relative to the request's start.
@@ -220,8 +220,8 @@ impl RequestParser {
 
     /// The argument that has arrived only in part, if its length is known.
     #[must_use]
-    pub fn open_bulk(&self) -> Option<OpenBulk> {
-        self.place.bulk_len.map(|len| OpenBulk { index: self.partial.len(), start: self.place.pos, len })
+    pub fn incomplete_bulk(&self) -> Option<IncompleteBulk> {
+        self.place.bulk_len.map(|len| IncompleteBulk { index: self.partial.len(), start: self.place.pos, len })
     }
 
     /// Removes the parsed part of an incomplete request from `buf`, which begins with that request.

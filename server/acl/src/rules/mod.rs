@@ -112,18 +112,18 @@ fn apply_user_rule(user: &mut User, rule: &[u8], all_channels: bool) -> Result<(
         [b'#', hash @ ..] => add_password(user, PasswordHash::parse(hash).ok_or(RuleError::NoHash)?),
         [b'<', password @ ..] => remove_password(user, PasswordHash::of(password))?,
         [b'!', hash @ ..] => remove_password(user, PasswordHash::parse(hash).ok_or(RuleError::NoHash)?)?,
-        [b'(', inner @ .., b')'] => user.selectors.push(read_selector(inner, all_channels)?),
+        [b'(', inner @ .., b')'] => user.selectors.push(parse_selector(inner, all_channels)?),
         _ => {
             let rule = std::str::from_utf8(rule).map_err(|_| RuleError::Syntax)?;
             match rule.to_ascii_lowercase().as_str() {
                 "on" => user.is_on = true,
                 "off" => user.is_on = false,
                 "nopass" => {
-                    user.accepts_any = true;
+                    user.accepts_any_password = true;
                     user.passwords.clear();
                 }
                 "resetpass" => {
-                    user.accepts_any = false;
+                    user.accepts_any_password = false;
                     user.passwords.clear();
                 }
                 "clearselectors" => user.selectors.clear(),
@@ -138,7 +138,7 @@ fn apply_user_rule(user: &mut User, rule: &[u8], all_channels: bool) -> Result<(
 }
 
 fn add_password(user: &mut User, hash: PasswordHash) {
-    user.accepts_any = false;
+    user.accepts_any_password = false;
     if !user.passwords.contains(&hash) {
         user.passwords.push(hash);
     }
@@ -150,7 +150,7 @@ fn remove_password(user: &mut User, hash: PasswordHash) -> Result<(), RuleError>
     Ok(())
 }
 
-fn read_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleError> {
+fn parse_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleError> {
     let rules = std::str::from_utf8(rules).map_err(|_| RuleError::Syntax)?;
     let mut selector = Selector::new(all_channels);
     for rule in rules.split_ascii_whitespace() {
@@ -179,13 +179,13 @@ fn apply_selector_rule(selector: &mut Selector, rule: &str) -> Result<(), RuleEr
             ([b'~', ..], Some(pattern)) => add_key_pattern(selector, KeyRights::all(), pattern)?,
             ([b'%', ..], Some(rest)) => {
                 let (rights, pattern) = rest.split_once('~').unwrap_or((rest, ""));
-                add_key_pattern(selector, read_rights(rights)?, pattern)?;
+                add_key_pattern(selector, parse_key_rights(rights)?, pattern)?;
             }
             ([b'&', ..], Some(pattern)) => add_channel_pattern(selector, pattern)?,
-            ([b'+', ..], Some(name)) => apply_command(selector, name, true)?,
-            ([b'-', ..], Some(name)) => apply_command(selector, name, false)?,
+            ([b'+', ..], Some(name)) => apply_command_rule(selector, name, true)?,
+            ([b'-', ..], Some(name)) => apply_command_rule(selector, name, false)?,
             _ => match lower.strip_prefix("db=") {
-                Some(list) => selector.databases = read_databases(list)?,
+                Some(list) => selector.databases = parse_allowed_databases(list)?,
                 None => return Err(RuleError::Syntax),
             },
         },
@@ -194,7 +194,7 @@ fn apply_selector_rule(selector: &mut Selector, rule: &str) -> Result<(), RuleEr
 }
 
 /// Parses the `R`, `W` or `RW` of a rule such as `%RW~key` (case-insensitive).
-fn read_rights(text: &str) -> Result<KeyRights, RuleError> {
+fn parse_key_rights(text: &str) -> Result<KeyRights, RuleError> {
     let mut rights = KeyRights::empty();
     for letter in text.chars() {
         let right = match letter.to_ascii_uppercase() {
@@ -246,7 +246,7 @@ fn add_channel_pattern(selector: &mut Selector, pattern: &str) -> Result<(), Rul
     Ok(())
 }
 
-fn read_databases(list: &str) -> Result<AllowedDatabases, RuleError> {
+fn parse_allowed_databases(list: &str) -> Result<AllowedDatabases, RuleError> {
     let mut databases = Vec::new();
     for number in list.split(',') {
         let is_number = number.strip_prefix('-').unwrap_or(number).bytes().all(|byte| byte.is_ascii_digit());
@@ -262,7 +262,7 @@ fn read_databases(list: &str) -> Result<AllowedDatabases, RuleError> {
 }
 
 /// Applies a rule such as `+get` or `-@admin`. `name` is the text after the sign.
-fn apply_command(selector: &mut Selector, name: &str, allows: bool) -> Result<(), RuleError> {
+fn apply_command_rule(selector: &mut Selector, name: &str, allows: bool) -> Result<(), RuleError> {
     if absent::is_unsupported_name(name) {
         // The rule is kept for ACL LIST, and has no other effect.
     } else if let Some(of) = name.strip_prefix('@') {
@@ -302,7 +302,7 @@ pub fn parse_user(name: &str, rules: &str, all_channels: bool) -> Result<User, R
 /// The user's flags as rules: `on` or `off`, and `nopass` if it is set.
 pub fn flags(user: &User) -> impl Iterator<Item = &'static str> {
     let state = if user.is_on { "on" } else { "off" };
-    let nopass = user.accepts_any.then_some("nopass");
+    let nopass = user.accepts_any_password.then_some("nopass");
     [Some(state), nopass].into_iter().flatten()
 }
 

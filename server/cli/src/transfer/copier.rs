@@ -73,7 +73,7 @@ pub(super) struct Copier<'a> {
     /// The number of keys that this copier has reported as copied.
     counted: u64,
     /// Bytes written since the last check of whether the destination's compression keeps up.
-    unpaced_bytes: usize,
+    bytes_since_compression_check: usize,
     /// The `name_hash` of each key that this copier has written and not deleted since. Empty if the source is a file.
     written: HashSet<u128>,
     /// The function libraries that were written, as a map from source code to name.
@@ -102,7 +102,7 @@ impl<'a> Copier<'a> {
             slots,
             format,
             counted: 0,
-            unpaced_bytes: 0,
+            bytes_since_compression_check: 0,
             written: HashSet::new(),
             libraries: BTreeMap::new(),
             streams: BTreeSet::new(),
@@ -136,9 +136,9 @@ impl<'a> Copier<'a> {
     /// Pauses an import while the destination receives values faster than it compresses them, so that it need not evict
     /// keys. Only the connected node is checked.
     fn throttle_for_compression(&mut self, bytes: usize) {
-        self.unpaced_bytes += bytes;
-        if self.unpaced_bytes >= BYTES_PER_COMPRESSION_CHECK && !self.job.transfer.is_export {
-            self.unpaced_bytes = 0;
+        self.bytes_since_compression_check += bytes;
+        if self.bytes_since_compression_check >= BYTES_PER_COMPRESSION_CHECK && !self.job.transfer.is_export {
+            self.bytes_since_compression_check = 0;
             // Ignore errors: the user may lack the permission for INFO. The loop needs no timeout, because compression
             // is never behind for more than a few seconds.
             while self
@@ -195,7 +195,7 @@ impl<'a> Copier<'a> {
                     written += 1;
                     self.set_written(db, key, true);
                 }
-                Some(error) if error.starts_with(b"BUSYKEY") => report.count_existing(),
+                Some(error) if error.starts_with(b"BUSYKEY") => report.count_key_already_at_destination(),
                 Some(error) if error.starts_with(b"ERR Bad data") || error.starts_with(b"ERR DUMP payload") => {
                     report.record_skipped_key("the destination does not know their type", key);
                 }

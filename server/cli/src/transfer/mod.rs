@@ -169,7 +169,7 @@ fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
     if sources.is_empty() {
         return Err(TransferError::Other(format!("{} knows no master that has slots", from.node)));
     }
-    job.report.expect_sources(sources.len());
+    job.report.set_source_count(sources.len());
     let copy = |(master, slots): &(Target, Option<SlotBits>)| {
         let copied =
             Copier::new(job, Some(master), to, slots.clone()).and_then(|mut copier| copy_server(&mut copier, master));

@@ -262,11 +262,11 @@ impl Replica<'_, '_> {
                 self.keys.ahead.retain(|_, until| *until > offset);
             }
             if end.is_some_and(|end| offset >= end) {
-                return self.copy_dirty();
+                return self.recopy_dirty_keys();
             }
             if end.is_none() && Instant::now() >= rests_until {
                 let began = Instant::now();
-                self.copy_dirty()?;
+                self.recopy_dirty_keys()?;
                 rests_until = Instant::now() + began.elapsed() * RECOPY_PAUSE_FACTOR;
             }
             if self.forward_received_writes(link)? {
@@ -440,7 +440,7 @@ impl Replica<'_, '_> {
         self.copier.job.check_no_copier_failed()
     }
 
-    fn copy_dirty(&mut self) -> Result<()> {
+    fn recopy_dirty_keys(&mut self) -> Result<()> {
         while let Some((db, _)) = self.keys.dirty.first().cloned() {
             let of_db = self.keys.dirty.iter().take_while(|(of, _)| *of == db).take(BATCH_KEYS);
             let keys: Vec<Bytes> = of_db.map(|(_, key)| key.clone()).collect();

@@ -66,7 +66,7 @@ impl Report {
         Self { bar: ProgressBar::no_length(), began: Instant::now(), state: Mutex::default() }
     }
 
-    pub(super) fn expect_sources(&self, count: usize) {
+    pub(super) fn set_source_count(&self, count: usize) {
         self.state.lock().sources = count;
     }
 
@@ -166,7 +166,7 @@ impl Report {
         self.state.lock().expired += 1;
     }
 
-    pub(super) fn count_existing(&self) {
+    pub(super) fn count_key_already_at_destination(&self) {
         self.state.lock().existing += 1;
     }
 

@@ -58,7 +58,7 @@ impl Tracker {
         Ok(())
     }
 
-    fn copy_dirty(&mut self, copier: &mut Copier<'_>) -> Result<()> {
+    fn recopy_dirty_keys(&mut self, copier: &mut Copier<'_>) -> Result<()> {
         let keys = Vec::from_iter(std::mem::take(&mut self.dirty));
         if keys.is_empty() {
             return Ok(());
@@ -134,7 +134,7 @@ fn copy_and_track_changes(
             // Copy all streams again, because changes of consumer groups cause no invalidation.
             tracker.dirty.append(&mut copier.streams);
         }
-        tracker.copy_dirty(copier)?;
+        tracker.recopy_dirty_keys(copier)?;
         if is_last {
             return copier.copy_libraries();
         }

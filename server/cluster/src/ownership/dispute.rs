@@ -69,7 +69,7 @@ impl Step<'_> {
 
     /// Whether to stop waiting for a rival owner because it is dead. This node waits `ANSWER_TIMEOUT_MS` first, because
     /// a live rival may still look dead just after a partition.
-    pub(super) fn gives_up_on(&self, rival: &Identity) -> bool {
+    pub(super) fn should_give_up_on_rival(&self, rival: &Identity) -> bool {
         match self.standing(rival) {
             Standing::Alive | Standing::Unknown => false,
             // Keep waiting: this node was frozen, so it would have to start the slot empty, although the rival may
@@ -81,7 +81,7 @@ impl Step<'_> {
 
     /// Ends the dispute if the rival owner is dead.
     pub(super) fn advance_dispute(&mut self, rival: Row) {
-        if !self.gives_up_on(&rival.owner) || self.freshness_verdict() == Verdict::Wait {
+        if !self.should_give_up_on_rival(&rival.owner) || self.freshness_verdict() == Verdict::Wait {
             return;
         }
         // If a quorum has confirmed the rival's claim, this node's data is known to be behind.

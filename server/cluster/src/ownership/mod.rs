@@ -16,7 +16,7 @@
 //! | `follower` | rows of other owners, handoffs that arrive, and the failover |
 //! | `owner` | replicas, the confirmation of claims, and handoffs |
 //! | `dispute` | two owners of one slot, and nodes that come back with data |
-//! | `told` | change lists that must survive the death of the owner that merged them |
+//! | `sent_changes` | change lists that must survive the death of the owner that merged them |
 //! | `model` | the model checker |
 
 mod dispute;
@@ -24,7 +24,7 @@ mod follower;
 #[cfg(test)]
 mod model;
 mod owner;
-mod told;
+mod sent_changes;
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     owner::{OwnerState, ParkReason},
-    told::ToldChanges,
+    sent_changes::SentChangeList,
 };
 use crate::{
     member::Standing,
@@ -224,7 +224,7 @@ pub struct Slot {
     /// Whether this replica has seen, after a freeze, another node's claim that outranks its owner's. Its data may be
     /// stale.
     has_seen_rival: bool,
-    told: Option<Box<ToldChanges>>,
+    sent_changes: Option<Box<SentChangeList>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -343,10 +343,10 @@ impl Slot {
         };
         let changes = if wants_in {
             let list = storage.change_list(row.slot, SENT_CHANGES_MAX)?;
-            self.told = ToldChanges::keep(&list, to, now_ms);
+            self.sent_changes = SentChangeList::keep(&list, to, now_ms);
             Some(Arc::new(list))
         } else {
-            self.changes_owed_to(to).filter(|_| row.owner == to).map(|told| told.list_at(now_ms))
+            self.changes_owed_to(to).filter(|_| row.owner == to).map(|sent| sent.list_at(now_ms))
         };
         let live_learners = row.learners.iter().copied().filter(is_alive).collect();
         Some(Report { row: row.clone(), held, is_orphan: self.is_orphan(), live_learners, changes })
@@ -423,7 +423,7 @@ impl Step<'_> {
         }
         self.slot.lacks_proof &=
             self.data != Some(Data::Nothing) && !matches!(self.freshness_verdict(), Verdict::Serve(_));
-        self.drop_told_changes_if_safe();
+        self.drop_sent_changes_if_safe();
         self.slot.has_seen_rival &= self.slot.lacks_proof;
         self.slot.was_open_at_freeze &= self.slot.lacks_proof;
         match if self.slot.is_owner() { self.nodes_awaited_as_owner() } else { self.nodes_awaited_as_follower() } {
@@ -502,7 +502,7 @@ impl Step<'_> {
                 if let Some((theirs, mine)) = report.changes.zip(mine) {
                     match theirs.is_without_data() {
                         false => self.admit_returning_node(from, &report.row, theirs, &mine),
-                        true => self.merge_retold_changes(from, theirs, &mine),
+                        true => self.merge_resent_changes(from, theirs, &mine),
                     }
                 }
             }

@@ -71,12 +71,12 @@ impl Step<'_> {
             merged: before.merged,
             ..OwnerState::default()
         })));
-        let told = self.slot.told.take().filter(|_| !self.data.is_some_and(Data::has_own_changes));
+        let sent = self.slot.sent_changes.take().filter(|_| !self.data.is_some_and(Data::has_own_changes));
         (*self.row, self.data) = (row, Some(Data::Own));
         self.slot.lacks_proof &= start == EpochStartData::Continued;
         self.update_whether_acks_count();
         self.push_storage_order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
-        self.out.extend(told.map(|told| Output::Order(Order::Merge(told.list_at(self.context.now_ms)))));
+        self.out.extend(sent.map(|sent| Output::Order(Order::Merge(sent.list_at(self.context.now_ms)))));
         self.out.push(Output::Broadcast);
     }
 
@@ -237,7 +237,7 @@ impl Step<'_> {
                 self.end_transfer(to, theirs, &behind);
             }
             Some(ParkReason::Dispute(rival)) => self.advance_dispute(rival),
-            Some(ParkReason::Changes(rival)) if self.gives_up_on(&rival) => self.apply_freshness_verdict(),
+            Some(ParkReason::Changes(rival)) if self.should_give_up_on_rival(&rival) => self.apply_freshness_verdict(),
             Some(ParkReason::Transfer { .. } | ParkReason::Proof | ParkReason::Changes(_)) | None => {}
         }
         if self.slot.is_serving()

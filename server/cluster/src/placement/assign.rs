@@ -329,7 +329,7 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
         ReplicaAssigner { draft, loads, node_keys, donors_above: LoadLevel::Most, apart: Separation::Nodes };
     replicas.keep_current_replicas();
     // Choose new partners (the few nodes that replicate an owner) only if replicas must move anyway, to avoid copying.
-    if replicas.must_change()
+    if replicas.must_move_replicas()
         && let Some(partners) = partners::choose(replicas.draft, &owned)
     {
         replicas.assign_to_partners(&partners);
@@ -422,7 +422,7 @@ impl ReplicaAssigner<'_> {
         }
     }
 
-    fn must_change(&self) -> bool {
+    fn must_move_replicas(&self) -> bool {
         self.draft.replicas.contains(&NO_NODE)
             || self.is_uneven()
             || (0..SLOTS).any(|slot| self.draft.current_owner(slot) != Some(self.draft.owners[usize::from(slot)]))

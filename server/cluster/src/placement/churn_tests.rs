@@ -221,21 +221,21 @@ fn fair_held_slot_counts(nodes: &[Candidate], replicas: usize) -> Vec<f64> {
     }
 }
 
-fn from_env(name: &str) -> Option<u64> {
+fn u64_from_env_var(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 #[test]
 #[expect(clippy::print_stdout, reason = "the table is what the test is run for by hand")]
 fn shares_stay_even_and_little_moves() {
-    let seed = from_env("RONDACHE_CHURN_SEED").unwrap_or(1);
+    let seed = u64_from_env_var("RONDACHE_CHURN_SEED").unwrap_or(1);
     println!("seed {seed}, one replica; lightest and heaviest share; what moved against the minimum, worst and mean");
     println!(
         "nodes kind     steps owners      owners+copies owners moved data moved  slots within a zone, runs, sharers"
     );
     for (size, quick_steps) in [(3, 8), (4, 8), (10, 6), (50, 4), (200, 3), (1000, 1)] {
         for kind in [NodeMix::Equal, NodeMix::Weighted, NodeMix::Zoned] {
-            let steps = from_env("RONDACHE_CHURN_STEPS").unwrap_or(quick_steps);
+            let steps = u64_from_env_var("RONDACHE_CHURN_STEPS").unwrap_or(quick_steps);
             let mut churn = Churn::new(kind, size, 1, seed);
             (0..steps).for_each(|_| churn.step(size));
             let worst = churn.worst;

@@ -59,7 +59,7 @@ impl RowBatch {
 
     /// The number of entries.
     #[cfg(test)]
-    pub(super) fn runs_len(&self) -> usize {
+    pub(super) fn row_run_count(&self) -> usize {
         self.runs.len()
     }
 

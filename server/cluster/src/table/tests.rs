@@ -135,7 +135,7 @@ fn equal_rows_of_adjacent_slots_share_one_run() {
     let row = |slot| Row { replicas: vec![node(2)], ..Row::first(slot, node(1), Claim::default()) };
     let batches = RowBatch::split_into_batches((0..BATCH_ROWS_MAX as u16 * 2).map(row));
     assert_eq!(batches.len(), 2);
-    assert!(batches.iter().all(|batch| batch.rows().count() == BATCH_ROWS_MAX && batch.runs_len() == 1));
+    assert!(batches.iter().all(|batch| batch.rows().count() == BATCH_ROWS_MAX && batch.row_run_count() == 1));
 }
 
 #[test]

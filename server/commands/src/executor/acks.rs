@@ -18,7 +18,7 @@ use rondache_store::keyspace::WrittenSlot;
 use super::{execute::Executor, place::ExecutionTarget};
 
 /// The error for a write without a quorum. It starts with Redis Cluster's text.
-const NO_MAJORITY: CommandError = CommandError::coded(
+const NO_QUORUM_ERROR: CommandError = CommandError::coded(
     "CLUSTERDOWN The cluster is down and only accepts read commands: this node sees no majority of the members, and \
      partition-policy is 'majority'; nothing was executed",
 );
@@ -35,7 +35,7 @@ fn too_few_replicas_error(in_sync: usize, wanted: usize) -> CommandError {
 
 /// Whether a write may be refused, or may have to wait for replicas.
 pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
-    settings.cluster.write_acks > 0 || !node.cluster.may_write() || node.memory.has_full_replica()
+    settings.cluster.write_acks > 0 || !node.cluster.may_write() || node.memory.has_replica_out_of_memory()
 }
 
 impl Executor<'_, '_> {
@@ -50,7 +50,7 @@ impl Executor<'_, '_> {
         args: &Args<'_>,
     ) -> Result<Option<ExecutionTarget>, CommandError> {
         if !self.node.cluster.may_write() {
-            return Err(NO_MAJORITY);
+            return Err(NO_QUORUM_ERROR);
         }
         let awaited = &self.node.cluster.awaited;
         let wanted = self.settings.cluster.write_acks;
@@ -65,7 +65,7 @@ impl Executor<'_, '_> {
                     awaited.insert(slot);
                 }
                 fewest = fewest.min(replicas);
-                is_full |= self.ks.has_full_replica(slot);
+                is_full |= self.ks.has_replica_out_of_memory(slot);
             }
         });
         if is_full && spec.flags.contains(Flags::DENYOOM) {

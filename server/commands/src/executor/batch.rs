@@ -38,7 +38,9 @@ use rondache_store::{
 use rondache_system::{clock, secret::secret_u64};
 
 use super::{
-    execute::{Executor, ForwardedGroupState, Outcome, PreparedCommand, RemoteRoute, ServedRequest, ThreadResources},
+    execute::{
+        Executor, ForwardedGroupState, ForwardedRequestInfo, Outcome, PreparedCommand, RemoteRoute, ThreadResources,
+    },
     foreign,
 };
 use crate::handlers::{ctx::Command, long_replies::LongReplies, registry};
@@ -398,7 +400,7 @@ fn run_one(
     if let BatchMode::Serve(served) = mode {
         (circumstances.write_id, circumstances.reader) = (Some(served.write_id()), served.reader);
         executor.served =
-            Some(ServedRequest { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
+            Some(ForwardedRequestInfo { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
     } else if executor.ks.is_shielding() {
         circumstances.reader = session.shield_reader(patience, circumstances.now_ms);
     }
@@ -518,8 +520,8 @@ fn run_inline(
     if args.len() == 0 {
         return None;
     }
-    if foreign::is_foreign_line(&args) {
-        executor.close_foreign_client(session);
+    if foreign::is_other_protocol_line(&args) {
+        executor.close_other_protocol_client(session);
         if foreign::is_binary(&args) {
             out.extend_from_slice(foreign::PLAINTEXT_PORT_ERROR);
         }
@@ -601,11 +603,11 @@ impl Runner {
         node.store.trim_small_queue();
         node.memory.count_reply_buffer(out.capacity());
         node.memory.publish_unless_large();
-        self.tools.stats.add_keyspace(&ks.take_counts());
+        self.tools.stats.add_keyspace_counts(&ks.take_counts());
         if let BatchMode::Serve(served) = mode
             && served.is_unit
         {
-            keep_reply_of_exec(out, replies_from, &mut served.ends, end.as_ref().ok());
+            keep_only_exec_reply(out, replies_from, &mut served.ends, end.as_ref().ok());
         }
         if end.is_err() {
             tracing::error!(client = session.client.id, "a command panicked; its connection is closed");
@@ -617,7 +619,7 @@ impl Runner {
 
 /// Reduces the replies of a forwarded transaction, which begin at `from`, to that of EXEC. A transaction that was
 /// delayed before its EXEC gets no reply, so the entry node sends it again. `batch_end` is `None` after a panic.
-fn keep_reply_of_exec(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, usize)>, batch_end: Option<&BatchEnd>) {
+fn keep_only_exec_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, usize)>, batch_end: Option<&BatchEnd>) {
     if let None | Some(BatchEnd::Before(_)) = batch_end {
         out.truncate(from);
         ends.clear();

@@ -243,7 +243,7 @@ pub fn with_background_keyspace<R>(
     let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(now_ms));
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
     serve_blocked_after_background_work(node, &mut ks);
-    node.stats.count_outside_batch(|stats| stats.add_keyspace(&ks.take_counts()));
+    node.stats.count_outside_batch(|stats| stats.add_keyspace_counts(&ks.take_counts()));
     node.hub.tracking.flush_bcast_invalidations();
     Some(result)
 }

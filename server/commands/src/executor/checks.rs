@@ -25,7 +25,9 @@ use super::{
     execute::{Executor, Outcome, PreparedCommand},
     place::changes_session,
 };
-use crate::handlers::{acl::add_to_audit, connection, ctx::Command, resolve_subcommand, scripting, server::debug};
+use crate::handlers::{
+    acl::write_to_audit_log, connection, ctx::Command, resolve_subcommand, scripting, server::debug,
+};
 
 /// The flags of commands that CLIENT PAUSE … WRITE delays.
 const WRITE_PAUSE_FLAGS: Flags = Flags::WRITE.union(Flags::MAY_REPLICATE);
@@ -248,7 +250,7 @@ impl Executor<'_, '_> {
         if std::mem::take(&mut session.login.needs_audit_line)
             && let Some(index) = planned.index
         {
-            add_to_audit(self.node, session, index, &planned.args);
+            write_to_audit_log(self.node, session, index, &planned.args);
         }
     }
 }

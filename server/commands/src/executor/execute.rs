@@ -100,7 +100,7 @@ pub struct Executor<'e, 's> {
     pub(crate) long: Option<&'e mut LongReplies>,
     pub(crate) terms: BatchConditions,
     /// Set if the running command is another node's request.
-    pub(crate) served: Option<ServedRequest>,
+    pub(crate) served: Option<ForwardedRequestInfo>,
 }
 
 /// The conditions that apply to all commands of a batch.
@@ -125,7 +125,7 @@ pub(crate) struct BatchConditions {
 
 /// A request of another node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ServedRequest {
+pub(crate) struct ForwardedRequestInfo {
     /// The request's index in the group that the other node sent.
     pub(crate) nth: usize,
     /// Set for a retry that an owner may already have executed: the time since the first attempt in ms.
@@ -237,7 +237,7 @@ impl<'e, 's> Executor<'e, 's> {
         }
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             if foreign::is_http_command(args) {
-                return self.close_foreign_client(session);
+                return self.close_other_protocol_client(session);
             }
             return self.reject_before_handler(session, None, unknown_command_error(args), out);
         };
@@ -599,7 +599,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// Closes the connection of a client that uses another protocol, without a reply: see
     /// [`foreign`](super::foreign).
     #[cold]
-    pub(crate) fn close_foreign_client(&mut self, session: &mut Session) -> Outcome {
+    pub(crate) fn close_other_protocol_client(&mut self, session: &mut Session) -> Outcome {
         self.node.incidents.log_cross_protocol_request(session.client.addr);
         session.modes.closes = true;
         Outcome::Done

@@ -23,7 +23,7 @@ pub(super) fn is_binary(args: &Args<'_>) -> bool {
 
 /// Whether a line belongs to another protocol. The first word alone is not sufficient, because a web page can choose
 /// the HTTP method: `SET /key HTTP/1.1` is a request line.
-pub(super) fn is_foreign_line(args: &Args<'_>) -> bool {
+pub(super) fn is_other_protocol_line(args: &Args<'_>) -> bool {
     let is_request_line = args.len() >= 3 && args.get(args.len() - 1).starts_with(b"HTTP/");
     is_binary(args) || is_request_line || is_http_command(args)
 }
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     fn is_foreign(line: &str) -> bool {
-        is_foreign_line(&OwnedArgs::from_parts(line.split(' ')).as_args())
+        is_other_protocol_line(&OwnedArgs::from_parts(line.split(' ')).as_args())
     }
 
     #[test]

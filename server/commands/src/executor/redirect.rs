@@ -49,7 +49,7 @@ pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot
     let reads = flags.contains(Flags::READONLY);
     match routing.route(slot) {
         Route::Mine if session.caller.is_on_replica_port() && !reads => {
-            return RedirectDecision::Refused(moved_to_own_port(node, session, slot));
+            return RedirectDecision::Refused(moved_error_for_own_redirect_port(node, session, slot));
         }
         Route::Mine => return RedirectDecision::Here,
         Route::Parked | Route::Down => return RedirectDecision::Proxied(slot),
@@ -75,7 +75,7 @@ fn moved_error_for_owner(node: &Node, session: &Session, slot: u16) -> Option<Co
 
 /// `MOVED` from the replica port to the redirect port of the same node.
 #[cold]
-fn moved_to_own_port(node: &Node, session: &Session, slot: u16) -> CommandError {
+fn moved_error_for_own_redirect_port(node: &Node, session: &Session, slot: u16) -> CommandError {
     let settings = node.settings.load();
     let ports = settings.client_ports(session.client.uses_tls());
     moved_to(slot, settings.addr_reachable_by_client(&ports.redirect, session.client.local_addr.ip()))

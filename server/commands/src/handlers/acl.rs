@@ -7,7 +7,7 @@ use rondache_acl::{
     rules,
     rules::SelectorFields,
     user::DEFAULT_USER,
-    users::{UsersError, valid_name},
+    users::{UsersError, validate_user_name},
 };
 use rondache_node::{Node, report::audit::Event, session::Session};
 use rondache_protocol::command::{self, AclCategories, CommandSpec, lookup};
@@ -87,7 +87,7 @@ fn deluser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let deleted = ctx.node.change_users(ctx.session, |users, _| {
         let mut deleted = 0;
-        for name in args.from(2).filter_map(|name| valid_name(name).ok()) {
+        for name in args.from(2).filter_map(|name| validate_user_name(name).ok()) {
             deleted += usize::from(users.remove(name)?);
         }
         Ok(deleted)
@@ -333,7 +333,7 @@ fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
 
 /// Writes a command to the audit log, if there is one.
 #[cold]
-pub(crate) fn add_to_audit(node: &Node, session: &Session, index: u16, args: &Args<'_>) {
+pub(crate) fn write_to_audit_log(node: &Node, session: &Session, index: u16, args: &Args<'_>) {
     if node.records.audit.is_on() {
         let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, args).name());
         node.records.audit.add(&Event::Command { user: session.user_name(), client, command: &command });

@@ -21,7 +21,7 @@ impl Ctx<'_, '_> {
     /// The deadline for a SET without a condition. Short values get no jitter unless a shield rule covers their key:
     /// they may be markers, counters or locks, whose writer relies on the whole TTL.
     #[inline]
-    pub(super) fn deadline_of_set_ms(&mut self, key: &Key<'_>, value_len: usize, expiry: Expiry) -> u64 {
+    pub(super) fn deadline_ms_for_set_command(&mut self, key: &Key<'_>, value_len: usize, expiry: Expiry) -> u64 {
         let is_cached =
             value_len >= self.settings.ttl_jitter_min_bytes || self.settings.shield.matching_rule(key.bytes).is_some();
         if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
@@ -29,7 +29,7 @@ impl Ctx<'_, '_> {
 
     /// The deadline for EXPIRE. If a shield rule covers the key, the first TTL of a string or a hash gets jitter,
     /// unless the key is a lock.
-    pub(super) fn deadline_of_expire_ms(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
+    pub(super) fn deadline_ms_for_expire_command(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
         let is_cached = self.settings.shield.matching_rule(key.bytes).is_some()
             && self.ks.peek(key).is_some_and(|entry| {
                 matches!(entry.value().kind(), Kind::String | Kind::Hash)

@@ -63,7 +63,7 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
         ctx.reply.integer(0);
         return Ok(());
     }
-    let deadline_ms = ctx.deadline_of_expire_ms(&key, expiry);
+    let deadline_ms = ctx.deadline_ms_for_expire_command(&key, expiry);
     ctx.expire_at(&key, deadline_ms);
     ctx.reply.integer(1);
     Ok(())

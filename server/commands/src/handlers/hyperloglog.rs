@@ -118,7 +118,9 @@ fn estimate_cardinality(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, Com
 }
 
 fn estimate_union_cardinality(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<u64, CommandError> {
-    Ok(hyperloglog::count_many(ctx.read_strings_from_arg(args, 1)?.into_iter().flatten().map(|hll| hll.joined()))?)
+    Ok(hyperloglog::estimate_union_count(
+        ctx.read_strings_from_arg(args, 1)?.into_iter().flatten().map(|hll| hll.joined()),
+    )?)
 }
 
 /// `PFMERGE destination [source …]`

@@ -9,7 +9,7 @@ use rondache_store::{
 };
 
 /// This many source keys are read without checking for repeated keys, so that a typical command needs no hash table.
-const UNCHECKED_SOURCES_MAX: usize = 8;
+const DEDUPLICATE_AFTER_SOURCES: usize = 8;
 
 /// The collections at a command's source keys. Reading a small collection that is stored as plain bytes copies it. To
 /// limit these copies, the repetitions of a key in a long list share one.
@@ -33,7 +33,7 @@ impl<'k> Sources<'k> {
                 return Err(WrongType);
             }
             let next = objects.len();
-            let position = if next < UNCHECKED_SOURCES_MAX { next } else { *known.entry(key).or_insert(next) };
+            let position = if next < DEDUPLICATE_AFTER_SOURCES { next } else { *known.entry(key).or_insert(next) };
             if position == next {
                 objects.push(value.as_object().ok_or(WrongType)?);
             }

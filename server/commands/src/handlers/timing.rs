@@ -25,22 +25,22 @@ pub(crate) struct BatchTimer<'w> {
     is_precise: bool,
     is_tracking: bool,
     /// The total time of the batch's individually measured commands, in ns.
-    single_ns: u64,
+    individually_timed_ns: u64,
     /// The commands that are not timed individually. They split the batch's remaining time evenly. The buffer is
     /// reused.
-    shared: &'w mut FastCommandRuns,
+    untimed_commands: &'w mut FastCommandRuns,
 }
 
 impl<'w> BatchTimer<'w> {
-    pub(crate) fn start(settings: &Settings, shared: &'w mut FastCommandRuns) -> Self {
-        shared.clear();
+    pub(crate) fn start(settings: &Settings, untimed_commands: &'w mut FastCommandRuns) -> Self {
+        untimed_commands.clear();
         Self {
             started_ns: clock::monotonic_ns(),
             reported_ms: 0,
-            is_precise: times_every_command(settings),
+            is_precise: should_time_every_command(settings),
             is_tracking: settings.latency_tracking,
-            single_ns: 0,
-            shared,
+            individually_timed_ns: 0,
+            untimed_commands,
         }
     }
 
@@ -58,31 +58,31 @@ impl<'w> BatchTimer<'w> {
 
     /// Called after a command that is not measured individually.
     #[inline]
-    pub(crate) fn count_untimed_command(&mut self, slot: u16) {
-        match self.shared.last_mut() {
-            Some((last, count)) if *last == slot => *count += 1,
-            _ => self.shared.push((slot, 1)),
+    pub(crate) fn count_untimed_command(&mut self, stats_index: u16) {
+        match self.untimed_commands.last_mut() {
+            Some((last, count)) if *last == stats_index => *count += 1,
+            _ => self.untimed_commands.push((stats_index, 1)),
         }
     }
 
     /// Called after a command that is measured individually. Returns its duration in ns.
-    pub(crate) fn end_timed_command(&mut self, stats: &WorkerStats, slot: u16, began_ns: u64) -> u64 {
+    pub(crate) fn end_timed_command(&mut self, stats: &WorkerStats, stats_index: u16, began_ns: u64) -> u64 {
         let ns = clock::monotonic_ns() - began_ns;
-        self.single_ns += ns;
-        stats.add_time(slot, ns, 1, self.is_tracking);
+        self.individually_timed_ns += ns;
+        stats.add_time(stats_index, ns, 1, self.is_tracking);
         ns
     }
 
     /// Called after the batch. Divides its remaining time evenly among the commands that were not measured
     /// individually.
     pub(crate) fn finish(self, stats: &WorkerStats) {
-        let count: u64 = self.shared.iter().map(|(_, count)| u64::from(*count)).sum();
+        let count: u64 = self.untimed_commands.iter().map(|(_, count)| u64::from(*count)).sum();
         if count == 0 {
             return;
         }
-        let each_ns = (clock::monotonic_ns() - self.started_ns).saturating_sub(self.single_ns) / count;
-        for (slot, count) in self.shared.iter() {
-            stats.add_time(*slot, each_ns, u64::from(*count), self.is_tracking);
+        let each_ns = (clock::monotonic_ns() - self.started_ns).saturating_sub(self.individually_timed_ns) / count;
+        for (stats_index, count) in self.untimed_commands.iter() {
+            stats.add_time(*stats_index, each_ns, u64::from(*count), self.is_tracking);
         }
     }
 }
@@ -121,12 +121,12 @@ fn report_slow(node: &Node, session: &Session, spec: &'static CommandSpec, args:
 /// Whether a command is measured individually. Only then can it enter the slow log.
 #[inline]
 pub fn is_timed_individually(settings: &Settings, spec: &CommandSpec) -> bool {
-    times_every_command(settings) || !is_too_fast_to_time(spec)
+    should_time_every_command(settings) || !is_too_fast_to_time(spec)
 }
 
 /// Whether every command is measured individually.
 #[inline]
-fn times_every_command(settings: &Settings) -> bool {
+fn should_time_every_command(settings: &Settings) -> bool {
     (0..PRECISE_TIMING_THRESHOLD_US).contains(&settings.slow_log.threshold) || settings.latency_threshold_ms > 0
 }
 

@@ -12,7 +12,7 @@ const ORIGIN_LOAD_CUT_MIN: f64 = 0.2;
 const WARM_UP_S: u64 = 15 * 60;
 /// A young cache is reported as warming up if more than this fraction of its misses are for keys that were never
 /// stored.
-const FIRST_READS_SHARE_MIN: f64 = 0.3;
+const WARM_UP_MISS_SHARE_MIN: f64 = 0.3;
 /// From this many stampedes on, the advice is a warning. Fewer are only mentioned.
 const STAMPEDE_WARNING_THRESHOLD: u64 = 3;
 /// The advice mentions a key family if it accounts for this fraction of the misses or of the memory.
@@ -119,7 +119,7 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Recom
     } else if all.is_empty() {
         all.push(recommendation(Severity::Ok, why_more_memory_will_not_help(advice, now), None));
     }
-    if advice.window_s < WARM_UP_S && advice.causes.never_stored > FIRST_READS_SHARE_MIN {
+    if advice.window_s < WARM_UP_S && advice.causes.never_stored > WARM_UP_MISS_SHARE_MIN {
         let share = advice.causes.never_stored * 100.0;
         let text = format!(
             "{share:.0} % of the misses were first reads. If the cache is still warming up, all these hit ratios will rise."

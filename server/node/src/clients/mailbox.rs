@@ -25,9 +25,9 @@ const RETAINED_CAPACITY_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct Mailbox {
     /// Whether there are messages or an order to close. Read without the lock.
-    filled: AtomicBool,
+    has_message_or_close: AtomicBool,
     /// Whether a waker is registered. Written under the lock.
-    armed: AtomicBool,
+    is_waker_registered: AtomicBool,
     /// Bytes in the queue. Written under the lock.
     queued_bytes: AtomicUsize,
     /// Bytes in the connection's output buffer that the socket has not accepted yet. Written only by the connection.
@@ -46,7 +46,7 @@ struct Inner {
     /// Since when the soft limit is exceeded.
     over_since: Option<Instant>,
     /// The connection has ended. No message is accepted any more.
-    is_shut: bool,
+    has_connection_ended: bool,
 }
 
 /// Why a connection must be closed.
@@ -67,7 +67,7 @@ impl Mailbox {
     /// bytes then exceed `limit`, the client is closed, and its messages are discarded.
     pub fn push(&self, message: Bytes, limit: &OutputLimit) {
         let mut inner = self.inner.lock();
-        if inner.close.is_some() || inner.is_shut {
+        if inner.close.is_some() || inner.has_connection_ended {
             return;
         }
         self.queued_bytes.fetch_add(message.len(), Ordering::Relaxed);
@@ -75,7 +75,7 @@ impl Mailbox {
         inner.received += 1;
         if self.exceeds_limit(&mut inner, limit) {
             self.close_with(inner, CloseReason::OutputLimit);
-        } else if !self.filled.load(Ordering::Relaxed) {
+        } else if !self.has_message_or_close.load(Ordering::Relaxed) {
             self.wake(inner);
         }
     }
@@ -83,7 +83,7 @@ impl Mailbox {
     /// Orders the connection to close if its waiting bytes exceed `limit`. Returns whether this call gave that order.
     pub fn close_if_over_limit(&self, limit: &OutputLimit) -> bool {
         let mut inner = self.inner.lock();
-        let is_over = inner.close.is_none() && !inner.is_shut && self.exceeds_limit(&mut inner, limit);
+        let is_over = inner.close.is_none() && !inner.has_connection_ended && self.exceeds_limit(&mut inner, limit);
         if is_over {
             self.close_with(inner, CloseReason::OutputLimit);
         }
@@ -120,7 +120,7 @@ impl Mailbox {
     /// Called when the connection has ended. Discards all messages, present and future.
     pub fn mark_disconnected(&self) {
         let mut inner = self.inner.lock();
-        *inner = Inner { close: inner.close, is_shut: true, ..Inner::default() };
+        *inner = Inner { close: inner.close, has_connection_ended: true, ..Inner::default() };
         self.queued_bytes.store(0, Ordering::Relaxed);
         self.unsent_bytes.store(0, Ordering::Relaxed);
     }
@@ -128,13 +128,13 @@ impl Mailbox {
     /// Whether the connection has ended.
     #[must_use]
     pub(crate) fn is_disconnected(&self) -> bool {
-        self.inner.lock().is_shut
+        self.inner.lock().has_connection_ended
     }
 
     /// Wakes the connection's task without a message, for example so that it notices CLIENT UNBLOCK.
     pub(crate) fn wake_without_message(&self) {
         let mut inner = self.inner.lock();
-        self.armed.store(false, Ordering::Relaxed);
+        self.is_waker_registered.store(false, Ordering::Relaxed);
         let waker = inner.waker.take();
         drop(inner);
         if let Some(waker) = waker {
@@ -143,8 +143,8 @@ impl Mailbox {
     }
 
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
-        self.filled.store(true, Ordering::Release);
-        self.armed.store(false, Ordering::Relaxed);
+        self.has_message_or_close.store(true, Ordering::Release);
+        self.is_waker_registered.store(false, Ordering::Relaxed);
         let waker = inner.waker.take();
         drop(inner);
         if let Some(waker) = waker {
@@ -182,7 +182,7 @@ impl Mailbox {
     #[inline]
     #[must_use]
     pub fn has_pending(&self) -> bool {
-        self.filled.load(Ordering::Acquire)
+        self.has_message_or_close.load(Ordering::Acquire)
     }
 
     /// Whether the connection must close.
@@ -201,7 +201,7 @@ impl Mailbox {
     #[inline]
     #[must_use]
     pub fn has_waker(&self) -> bool {
-        self.armed.load(Ordering::Relaxed)
+        self.is_waker_registered.load(Ordering::Relaxed)
     }
 
     /// Registers `waker` for the next message or order to close. Returns `true` if either is already pending.
@@ -211,8 +211,8 @@ impl Mailbox {
             Some(current) => current.clone_from(waker),
             empty => *empty = Some(waker.clone()),
         }
-        self.armed.store(true, Ordering::Relaxed);
-        self.filled.load(Ordering::Acquire)
+        self.is_waker_registered.store(true, Ordering::Relaxed);
+        self.has_message_or_close.load(Ordering::Acquire)
     }
 
     /// Moves messages to the end of `out`, at most about `TAKE_BYTES_MAX`. Returns the reason if the connection must
@@ -250,8 +250,8 @@ impl Mailbox {
             inner.messages = VecDeque::new();
         }
         self.queued_bytes.fetch_sub(taken, Ordering::Relaxed);
-        // Keep `filled` set if the connection must close, so that every later call also returns the reason.
-        self.filled.store(inner.close.is_some() || !inner.messages.is_empty(), Ordering::Release);
+        // Keep `has_message_or_close` set if the connection must close, so that every later call also returns the reason.
+        self.has_message_or_close.store(inner.close.is_some() || !inner.messages.is_empty(), Ordering::Release);
         inner.close
     }
 }

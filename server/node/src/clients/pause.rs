@@ -18,7 +18,7 @@ pub struct Pause {
     /// Makes a change of the two fields above atomic.
     change: Mutex<()>,
     /// Notified when CLIENT UNPAUSE ends the pause.
-    relaxed: Notify,
+    pause_ended: Notify,
     /// The number of connections with a delayed command.
     waiting: AtomicUsize,
 }
@@ -38,7 +38,7 @@ impl Pause {
     pub fn end(&self) {
         let _change = self.change.lock();
         self.until_ms.store(0, Ordering::Release);
-        self.relaxed.notify_waiters();
+        self.pause_ended.notify_waiters();
     }
 
     /// A cheap check for a pause that needs no clock. It stays `true` after expiry, until `remaining_ms` clears the
@@ -80,14 +80,14 @@ impl Pause {
 
     /// Resolves when delayed commands may try again.
     pub async fn wait(&self, now_ms: u64) {
-        let relaxed = self.relaxed.notified();
-        tokio::pin!(relaxed);
+        let pause_ended = self.pause_ended.notified();
+        tokio::pin!(pause_ended);
         // Register before reading the deadline. Otherwise a CLIENT UNPAUSE in between would be missed.
-        relaxed.as_mut().enable();
+        pause_ended.as_mut().enable();
         let Some(remaining_ms) = self.remaining_ms(now_ms) else { return };
         tokio::select! {
             biased;
-            () = relaxed => {}
+            () = pause_ended => {}
             () = tokio::time::sleep(Duration::from_millis(remaining_ms)) => {}
         }
     }

@@ -147,7 +147,7 @@ impl Memory {
     }
 
     /// Whether earlier requests, which are on their way to other nodes or into the store, use up the budget.
-    pub fn is_congested(&self) -> bool {
+    pub fn queues_exceed_budget(&self) -> bool {
         (1..self.current_usage().queued).contains(&self.budget.bytes.load(Relaxed))
     }
 

@@ -36,7 +36,7 @@ pub(super) struct RssCeiling {
     bytes_and_reserve: OnceLock<(u64, u64)>,
     is_near_oom_kill: AtomicBool,
     /// The keys' memory when resident memory was last measured. `written_bytes` counts the bytes written since.
-    measured_at_bytes: AtomicU64,
+    key_bytes_at_last_measurement: AtomicU64,
     written_bytes: AtomicU64,
 }
 
@@ -58,7 +58,7 @@ impl Memory {
         let ceiling = &self.ceiling;
         let has_grown = || {
             ceiling.bytes_and_reserve.get().is_some()
-                && self.key_bytes() >= ceiling.measured_at_bytes.load(Relaxed) + MEASURE_INTERVAL_BYTES
+                && self.key_bytes() >= ceiling.key_bytes_at_last_measurement.load(Relaxed) + MEASURE_INTERVAL_BYTES
         };
         if self.is_limited()
             && (ceiling.written_bytes.fetch_add(bytes, Relaxed) + bytes >= MEASURE_INTERVAL_BYTES || has_grown())
@@ -106,7 +106,7 @@ impl Memory {
         }
         self.ceiling.is_near_oom_kill.store(resident > ceiling + reserve / 2, Relaxed);
         let used = self.current_usage().dataset_bytes();
-        self.ceiling.measured_at_bytes.store(used, Relaxed);
+        self.ceiling.key_bytes_at_last_measurement.store(used, Relaxed);
         let cap = (used + ceiling).saturating_sub(resident).max(ceiling / CONTAINER_TO_RESERVE_RATIO);
         limit.set_container_cap(cap);
         let in_force = self.limit_bytes.load(Relaxed).max(limit.bytes());

@@ -142,7 +142,7 @@ impl Memory {
     pub fn headroom_bytes(&self) -> u64 {
         match self.limit_bytes.load(Relaxed) {
             0 => u64::MAX,
-            bytes if self.pressure.has_incoming_streams() => bytes - super::pressure::margin_bytes(bytes),
+            bytes if self.pressure.has_incoming_streams() => bytes - super::pressure::eviction_margin_bytes(bytes),
             bytes => bytes,
         }
         .saturating_sub(self.current_usage().dataset_bytes())
@@ -155,8 +155,8 @@ impl DefragHints for Memory {
         self.process_allocator().is_some_and(|pages| pages.is_sparse(block))
     }
 
-    fn allocate_beside(&self, block: *const u8) {
-        self.process_allocator().map_or(&NoDefragHints as &dyn DefragHints, |pages| pages).allocate_beside(block);
+    fn use_arena_of(&self, block: *const u8) {
+        self.process_allocator().map_or(&NoDefragHints as &dyn DefragHints, |pages| pages).use_arena_of(block);
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) struct Limit {
     reserve_ticks: u32,
     /// Whether the node is still evicting for a lowered `maxmemory`. Meanwhile the limit is not raised for rebalancing,
     /// because keys would keep the extra memory.
-    is_lowered: bool,
+    is_lowering_limit: bool,
     bonus_bytes: u64,
     bonus_ticks: u32,
     /// The cap that follows from the container's limit: see `ceiling`.
@@ -78,7 +78,7 @@ impl Limit {
     /// the memory that is resident now.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
-            self.is_lowered = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
+            self.is_lowering_limit = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
             self.maxmemory_bytes = bytes;
             (self.excess_bytes, self.bonus_bytes) = (0, 0);
             self.tolerated_bytes = self.resident_bytes.max(self.tolerated_bytes_min());
@@ -106,14 +106,14 @@ impl Limit {
     /// Raises the limit by `REBALANCE_BONUS_BYTES` if the node is more than three quarters full, unless it is still
     /// evicting for a lowered `maxmemory`.
     pub(super) fn grant_rebalance_bonus(&mut self, used_bytes: u64) {
-        if used_bytes > self.maxmemory_bytes / 4 * 3 && !self.is_lowered {
+        if used_bytes > self.maxmemory_bytes / 4 * 3 && !self.is_lowering_limit {
             (self.bonus_bytes, self.bonus_ticks) = (REBALANCE_BONUS_BYTES, REBALANCE_BONUS_TICKS);
         }
     }
 
     /// Records that the effective limit, which falls in steps, has reached its target.
     pub(super) fn finish_lowering(&mut self) {
-        self.is_lowered = false;
+        self.is_lowering_limit = false;
     }
 
     pub(super) fn prolong_rebalance_bonus(&mut self) {

@@ -27,7 +27,7 @@ use super::Memory;
 
 /// The stack size of each thread. Only used pages take memory. The size allows for scripts that read JSON with 1000
 /// nested levels.
-const STACK_LEN: usize = 8 * 1024 * 1024;
+const THREAD_STACK_BYTES: usize = 8 * 1024 * 1024;
 
 /// Within a batch, a thread publishes its count only when it has changed by more than this. Every write reads the
 /// counts of all threads, and each publication invalidates a cache line for them.
@@ -77,7 +77,7 @@ enum Meter {
 thread_local! {
     static METER: Cell<Option<Meter>> = const { Cell::new(None) };
     /// The part of this thread's memory that is already counted in `Meters::shared`, or does not belong to the node.
-    static SHARED_SEEN: Cell<i64> = const { Cell::new(0) };
+    static ALREADY_COUNTED_BYTES: Cell<i64> = const { Cell::new(0) };
     /// Cached, because looking jemalloc's counters up by name takes longer than a command.
     static COUNTERS: Cell<Option<JemallocCounters>> = const { Cell::new(None) };
     /// The size of the buffer for replies that this thread's clients share.
@@ -157,7 +157,7 @@ impl Meters {
             Some(Meter::Own { place, counters }) => {
                 counters.net_allocated_bytes() - self.places[place].held.load(Relaxed)
             }
-            Some(Meter::Shared { counters }) => counters.net_allocated_bytes() - SHARED_SEEN.get(),
+            Some(Meter::Shared { counters }) => counters.net_allocated_bytes() - ALREADY_COUNTED_BYTES.get(),
             None => 0,
         }
     }
@@ -189,7 +189,7 @@ impl Meters {
             }
             Some(Meter::Shared { counters }) => {
                 let net = counters.net_allocated_bytes();
-                self.shared.held.fetch_add(net - SHARED_SEEN.replace(net), Relaxed);
+                self.shared.held.fetch_add(net - ALREADY_COUNTED_BYTES.replace(net), Relaxed);
             }
             None => {}
         }
@@ -219,7 +219,7 @@ impl Memory {
         work: impl FnOnce() + Send + 'static,
     ) -> io::Result<thread::JoinHandle<()>> {
         let memory = self.clone();
-        thread::Builder::new().name(name.into()).stack_size(STACK_LEN).spawn(move || {
+        thread::Builder::new().name(name.into()).stack_size(THREAD_STACK_BYTES).spawn(move || {
             memory.meters.register_current_thread();
             work();
             memory.publish_thread_usage();
@@ -253,7 +253,7 @@ impl Memory {
 
     fn start_shared_meter(&self) -> Option<Meter> {
         let counters = JemallocCounters::of_this_thread()?;
-        SHARED_SEEN.set(counters.net_allocated_bytes());
+        ALREADY_COUNTED_BYTES.set(counters.net_allocated_bytes());
         Some(Meter::Shared { counters })
     }
 

@@ -328,14 +328,14 @@ impl Memory {
         self.tick_pressure();
         let Some(gap_bytes) = self.is_limited().then(fragmented_bytes).flatten() else { return };
         let mut limit = self.limit.lock();
-        limit.tick_rebalance_bonus(held.dataset_bytes() + 2 * pressure::margin_bytes(held.dataset_bytes()));
+        limit.tick_rebalance_bonus(held.dataset_bytes() + 2 * pressure::eviction_margin_bytes(held.dataset_bytes()));
         limit.record_resident(held.dataset_bytes() + gap_bytes);
         // Only raise the effective limit here. `lower_limit` lowers it, in small steps.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
 
     /// Whether further ticks are going to change the limit in force.
-    pub fn is_limit_moving(&self) -> bool {
+    pub fn has_pending_limit_change(&self) -> bool {
         let limit = self.limit.lock();
         self.is_limited() && (limit.has_timed_adjustment() || self.limit_bytes.load(Relaxed) > limit.bytes())
     }
@@ -360,7 +360,7 @@ impl Memory {
     /// evictions. The limit falls again as they are compressed. Does nothing if this node has no compressed values.
     pub fn raise_limit_for_uncompressed_keys(&self, store: &Store) {
         let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
-        let needed = self.current_usage().dataset_bytes() + 2 * pressure::margin_bytes(now);
+        let needed = self.current_usage().dataset_bytes() + 2 * pressure::eviction_margin_bytes(now);
         let next = needed.min(limit.bytes() + UNCOMPRESSED_ALLOWANCE_BYTES_MAX);
         if self.evicts() && next > now && store.savings().values > 0 && !limit.is_capped_by_container() {
             self.limit_bytes.store(next, Relaxed);
@@ -373,7 +373,7 @@ impl Memory {
     fn lower_limit_after_compression(&self) {
         let limit = self.limit.lock();
         let now = self.limit_bytes.load(Relaxed);
-        let margin = if self.pressure.has_incoming_streams() { 2 * pressure::margin_bytes(now) } else { 0 };
+        let margin = if self.pressure.has_incoming_streams() { 2 * pressure::eviction_margin_bytes(now) } else { 0 };
         let next = (self.current_usage().dataset_bytes() + margin).max(limit.bytes());
         if next < now {
             self.limit_bytes.store(next, Relaxed);
@@ -399,7 +399,7 @@ impl Memory {
         if self.pressure.has_incoming_streams() {
             // Lower the limit once per tick, by less than the headroom kept for replicated writes. That gives the
             // owners of this node's replicas time to evict their shares, too.
-            let (margin, used) = (pressure::margin_bytes(now), self.current_usage().dataset_bytes());
+            let (margin, used) = (pressure::eviction_margin_bytes(now), self.current_usage().dataset_bytes());
             let next = now.min(used + margin).saturating_sub(margin / 2);
             // Go no further than two steps below the current memory use. On a large node, the owners need many ticks
             // to free `margin / 2` bytes here, and the next local write would have to evict all of that itself.

@@ -56,10 +56,10 @@ pub(super) struct Pressure {
     /// The current eviction request. Each incoming replication stream has a receiver.
     demand: watch::Sender<EvictionDemand>,
     /// No other lock is taken while it is held.
-    balance: Mutex<PendingEvictions>,
+    pending_evictions: Mutex<PendingEvictions>,
     /// How many keys local writes had to evict since the last eviction round. They count towards this node's share.
     evicted_by_writes: AtomicU64,
-    has_full_replica: AtomicBool,
+    has_replica_out_of_memory: AtomicBool,
 }
 
 /// Evictions that were decided and have not happened yet, in keys.
@@ -108,7 +108,7 @@ impl Pressure {
 }
 
 /// The headroom below the limit that absorbs replicated writes.
-pub(super) fn margin_bytes(limit_bytes: u64) -> u64 {
+pub(super) fn eviction_margin_bytes(limit_bytes: u64) -> u64 {
     limit_bytes / 100 * EVICTION_MARGIN_PERCENT
 }
 
@@ -122,8 +122,8 @@ impl Memory {
     /// Subtracts keys that owners have deleted from the evictions that this node expects from them.
     pub fn note_deleted_by_owners(&self, keys: usize) {
         if keys > 0 && self.is_limited() {
-            let mut balance = self.pressure.balance.lock();
-            balance.awaited = (balance.awaited - keys as f64).max(0.0);
+            let mut pending_evictions = self.pressure.pending_evictions.lock();
+            pending_evictions.awaited = (pending_evictions.awaited - keys as f64).max(0.0);
         }
     }
 
@@ -132,14 +132,14 @@ impl Memory {
     fn excess_fraction(&self) -> Option<f64> {
         let limit_bytes = Some(self.limit_bytes.load(Relaxed)).filter(|&bytes| bytes > 0)?;
         let used_bytes = self.current_usage().dataset_bytes();
-        let excess_bytes = used_bytes.checked_sub(limit_bytes - margin_bytes(limit_bytes))?;
+        let excess_bytes = used_bytes.checked_sub(limit_bytes - eviction_margin_bytes(limit_bytes))?;
         (!self.freeing.has_pending_keys()).then(|| excess_bytes as f64 / used_bytes as f64)
     }
 
     /// Reduces the number of evictions still expected from owners. While memory is short, also wakes the incoming
     /// replication streams, so that even idle ones call `relieve_pressure`.
     pub(super) fn tick_pressure(&self) {
-        self.pressure.balance.lock().awaited *= EXPECTED_EVICTIONS_DECAY_PER_TICK;
+        self.pressure.pending_evictions.lock().awaited *= EXPECTED_EVICTIONS_DECAY_PER_TICK;
         let is_short = self.excess_fraction().is_some();
         self.pressure.demand.send_if_modified(|demand| is_short || demand.is_full);
     }
@@ -173,9 +173,9 @@ impl Memory {
         let census = ks.eviction_census(Candidates { scope, replica: None, keep: &settings.keep });
         let excess = self.excess_fraction().filter(|_| census.held_keys > census.keys)?;
         let (share, count) = {
-            let mut balance = self.pressure.balance.lock();
-            balance.own -= self.pressure.evicted_by_writes.swap(0, Relaxed) as f64;
-            balance.start_round(excess, census.keys as f64, census.held_keys as f64)?
+            let mut pending_evictions = self.pressure.pending_evictions.lock();
+            pending_evictions.own -= self.pressure.evicted_by_writes.swap(0, Relaxed) as f64;
+            pending_evictions.start_round(excess, census.keys as f64, census.held_keys as f64)?
         };
         (0..count).all(|_| self.evict_with_backoff(ks, settings, rng));
         Some(share)
@@ -208,13 +208,13 @@ impl Memory {
 
     /// Whether a replica of this node's slots is out of memory, and this node can evict none of that replica's keys.
     #[inline]
-    pub fn has_full_replica(&self) -> bool {
-        self.pressure.has_full_replica.load(Relaxed)
+    pub fn has_replica_out_of_memory(&self) -> bool {
+        self.pressure.has_replica_out_of_memory.load(Relaxed)
     }
 
     /// Records whether a replica is out of memory, and this node can evict none of that replica's keys.
     pub fn set_has_full_replica(&self, has_one: bool) {
-        self.pressure.has_full_replica.store(has_one, Relaxed);
+        self.pressure.has_replica_out_of_memory.store(has_one, Relaxed);
     }
 }
 

@@ -137,7 +137,7 @@ impl fmt::Debug for Catalog {
 }
 
 /// Returns the catalog items that `settings` holds (parameters, users and shield rules), with their values.
-fn items_of(settings: &Settings) -> BTreeMap<ItemKey, String> {
+fn catalog_items_in_settings(settings: &Settings) -> BTreeMap<ItemKey, String> {
     let shared = parameters::all().filter(|parameter| parameter.is_cluster_wide && parameter.name != SHIELD_RULES);
     let shared =
         shared.map(|parameter| ((Kind::Setting, parameter.name.to_owned()), parameter.get_for_catalog(settings)));
@@ -148,11 +148,11 @@ fn items_of(settings: &Settings) -> BTreeMap<ItemKey, String> {
 
 /// Returns the items that the configuration sets explicitly. For all other items a node adopts the cluster's value.
 pub fn explicitly_configured_items(settings: &Settings) -> ConfiguredHashes {
-    let defaults = items_of(&Settings::default());
+    let defaults = catalog_items_in_settings(&Settings::default());
     let is_named = |(item, value): &(ItemKey, String)| {
         defaults.get(item) != Some(value) || settings.cluster.configured.iter().any(|name| *name == item.1)
     };
-    let items = items_of(settings);
+    let items = catalog_items_in_settings(settings);
     let is_given = |(_, names): &(Kind, &[&str])| names.iter().any(|name| settings.cluster.configured.contains(name));
     let lists = LIST_PARAMETERS.into_iter().filter(is_given).map(|(kind, names)| {
         let listed: Vec<&str> = items.keys().filter(|item| item.0 == kind).map(|item| item.1.as_str()).collect();
@@ -178,7 +178,7 @@ fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
 
 /// The key of the entry that records up to which version the tombstones of `kind` were discarded. Peers use it to infer
 /// deletions, so it is sent only together with all users and rules. Release 0.1 forwards it unchanged.
-fn tombstone_mark_key(kind: Kind) -> ItemKey {
+fn newest_dropped_tombstone_key(kind: Kind) -> ItemKey {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
 
@@ -208,7 +208,7 @@ impl Catalog {
     /// The empty catalog of a node that is in no cluster yet.
     #[must_use]
     pub fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
-        let (own, configured) = (items_of(settings), explicitly_configured_items(settings));
+        let (own, configured) = (catalog_items_in_settings(settings), explicitly_configured_items(settings));
         Self {
             node,
             clock: 0,
@@ -225,7 +225,7 @@ impl Catalog {
     /// Adopts a reloaded configuration, as if the node had been started with it now. Returns the items that have to be
     /// applied.
     pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<ItemKey> {
-        let own = items_of(settings);
+        let own = catalog_items_in_settings(settings);
         let has_other_password = own.get(&default_user_key()) != self.own.get(&default_user_key());
         self.formerly_configured.extend(self.configured.drain(..).map(|(item, _)| item));
         (self.own, self.configured) = (own, explicitly_configured_items(settings));
@@ -438,8 +438,9 @@ impl Catalog {
     /// Merges the changes of another node. Returns the items that have to be applied.
     pub(crate) fn merge(&mut self, mut changes: Vec<Change>) -> Vec<ItemKey> {
         let was_known = self.is_initialized();
-        let mut items =
-            Vec::from_iter(LIST_PARAMETERS.iter().flat_map(|(kind, _)| self.drop_deleted(*kind, &mut changes)));
+        let mut items = Vec::from_iter(
+            LIST_PARAMETERS.iter().flat_map(|(kind, _)| self.apply_missed_deletions(*kind, &mut changes)),
+        );
         for change in changes {
             let known = self.entries.get(&change.item);
             if known.is_none_or(|known| change.version > known.version) && self.is_within_limits(&change) {
@@ -467,8 +468,8 @@ impl Catalog {
     /// Removes the items whose deletion this node or a peer has missed, from this catalog and from the peer's
     /// (`theirs`). Returns their keys. The tombstone may be gone, so an item counts as deleted if the other catalog
     /// lacks it and has discarded a tombstone newer than the item.
-    fn drop_deleted(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
-        let (mark, mut dropped) = (tombstone_mark_key(kind), Vec::new());
+    fn apply_missed_deletions(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
+        let (mark, mut dropped) = (newest_dropped_tombstone_key(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
             let stays = change.item.0 != kind || is_known || mark < Some(change.version);
             dropped.extend((!stays && change.value.is_some()).then(|| change.item.clone()));
@@ -504,8 +505,12 @@ impl Catalog {
             for (kind, version, name) in &of_kind[..of_kind.len().saturating_sub(TOMBSTONES_MAX)] {
                 self.entries.remove(&(*kind, name.clone()));
                 if LIST_PARAMETERS.iter().any(|(listed, _)| listed == kind) {
-                    let new = Change { item: tombstone_mark_key(*kind), value: Some(String::new()), version: *version };
-                    let mark = self.entries.entry(tombstone_mark_key(*kind)).or_insert(new);
+                    let new = Change {
+                        item: newest_dropped_tombstone_key(*kind),
+                        value: Some(String::new()),
+                        version: *version,
+                    };
+                    let mark = self.entries.entry(newest_dropped_tombstone_key(*kind)).or_insert(new);
                     mark.version = mark.version.max(*version);
                 }
             }
@@ -658,7 +663,10 @@ mod tests {
         let founder = Member::founder(&[("user", "ours on"), ("shield-rules", "a: LOADS 5")]);
         let mut joiner = Member::new(2, &[("replicas", "3"), ("user", "mine on"), ("shield-rules", "b:")]);
         joiner.merge_from(&founder);
-        assert_eq!((items_of(&joiner.1), joiner.0.digest()), (items_of(&founder.1), founder.0.digest()));
+        assert_eq!(
+            (catalog_items_in_settings(&joiner.1), joiner.0.digest()),
+            (catalog_items_in_settings(&founder.1), founder.0.digest())
+        );
         assert_eq!(joiner.0.unagreed_config_items().count(), 3);
     }
 
@@ -777,7 +785,7 @@ mod tests {
         let mut member = Member::founder(&[("user", "u on")]);
         member.0.set(user("u"), Some("on nopass +newer".to_owned()), 200);
         member.0.apply(&mut member.1, &[user("u")]);
-        assert_eq!(items_of(&member.1)[&user("u")], "off resetchannels -@all");
+        assert_eq!(catalog_items_in_settings(&member.1)[&user("u")], "off resetchannels -@all");
         assert!(!format!("{:?} {:?}", member.0, Vec::from_iter(member.0.changes())).contains("nopass"));
     }
 

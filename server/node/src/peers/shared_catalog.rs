@@ -174,7 +174,7 @@ impl SharedCatalog {
     }
 
     /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if no quorum answers.
-    pub(crate) fn read_from_quorum(&self) -> bool {
+    pub(crate) fn try_sync_with_quorum(&self) -> bool {
         let (mut state, until) = (self.state.lock(), Instant::now() + QUORUM_TIMEOUT);
         state.round += 1;
         let round = state.round;
@@ -233,7 +233,7 @@ impl SharedCatalog {
     pub fn on_view_change(&self, view: &View) {
         let mut state = self.state.lock();
         (state.quorum, state.live) = (view.quorum_population() / 2 + 1, view.live().count());
-        state.version_max_of_half = version::supported_by_half(view);
+        state.version_max_of_half = version::highest_version_supported_by_half(view);
         state.answers.retain(|member, _| view.is_alive(member));
         let met = |member| (member, state.first_seen_ms.get(&member).copied().unwrap_or_else(clock::boot_ms));
         state.first_seen_ms = view.live().map(|member| met(member.info.identity)).collect();

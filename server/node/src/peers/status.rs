@@ -571,7 +571,7 @@ pub struct GossipStats {
     /// Datagrams dropped because they could not be decrypted: garbage, forged, or of another cluster.
     pub datagrams_refused: AtomicU64,
     /// Datagrams dropped because their content was invalid although they could be decrypted.
-    pub datagrams_senseless: AtomicU64,
+    pub datagrams_malformed: AtomicU64,
     /// Control messages dropped because the coordinator was behind.
     pub control_dropped: AtomicU64,
     /// How often the others declared this node dead while it was running.

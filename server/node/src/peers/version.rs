@@ -33,7 +33,7 @@ pub fn check_compatible(version: u16, (min, max): (u16, u16)) -> Result<(), Stri
 /// A restarted node may raise the cluster to the version in its files, but no higher than this. Members that do not
 /// support that version have missed the upgrade, and exit. The cap keeps a node that upgraded alone from shutting down
 /// most of the cluster.
-pub(super) fn supported_by_half(view: &View) -> u16 {
+pub(super) fn highest_version_supported_by_half(view: &View) -> u16 {
     let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
     versions.sort_unstable();
     versions.get(versions.len() / 2).copied().unwrap_or(FIRST_VERSION)
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn one_new_member_outweighs_one_old_member_but_not_two() {
         let members = [(1, 2, Health::Alive), (2, 1, Health::Alive), (3, 1, Health::Alive)];
-        assert_eq!([2, 3].map(|len| supported_by_half(&view(&members[..len]))), [2, 1]);
+        assert_eq!([2, 3].map(|len| highest_version_supported_by_half(&view(&members[..len]))), [2, 1]);
     }
 
     /// Returns the first of the given seconds at which the cluster version rises from 1 to 2, with an `upgrade-delay`

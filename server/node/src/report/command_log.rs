@@ -104,7 +104,7 @@ fn truncate_and_redact_args(spec: &CommandSpec, args: &Args<'_>) -> Vec<Vec<u8>>
         .map(|index| {
             let whole = |arg: &[u8]| (arg[..arg.len().min(ARG_LEN_MAX)].to_vec(), arg.len());
             let (mut bytes, len) = match args.long_arg_at(index) {
-                _ if redact::is_secret_arg(spec, args, index) => whole(redact::REPLACEMENT),
+                _ if redact::is_secret_arg(spec, args, index) => whole(redact::REDACTED_PLACEHOLDER),
                 // Copy only the start of a long value. Joining all of its pieces would copy megabytes.
                 Some(long) => (long.pieces().flatten().take(ARG_LEN_MAX).copied().collect(), long.len()),
                 None => whole(args.get(index)),

@@ -5,7 +5,7 @@ use rondache_protocol::command::{CommandSpec, SecretArgs};
 use rondache_request::args::Args;
 
 /// The text that replaces a secret.
-pub(crate) const REPLACEMENT: &[u8] = b"(redacted)";
+pub(crate) const REDACTED_PLACEHOLDER: &[u8] = b"(redacted)";
 
 /// Whether the argument at `index` is a secret.
 pub(crate) fn is_secret_arg(spec: &CommandSpec, args: &Args<'_>, index: usize) -> bool {

@@ -176,7 +176,7 @@ impl WorkerStats {
 
     /// Adds the hits, misses, changes and other events that a `Keyspace` has counted.
     #[inline]
-    pub fn add_keyspace(&self, counts: &KeyspaceCounts) {
+    pub fn add_keyspace_counts(&self, counts: &KeyspaceCounts) {
         self.hits.add(counts.hits);
         self.misses.add(counts.misses);
         self.changes.add(counts.changes);

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use rondache_acl::{
     call::{Call, Denial},
     failed_logins::FailedLogins,
-    log::{AccessLog, Context, Event, Reason},
+    log::{AclLog, Context, Event, Reason},
     user::User,
 };
 use rondache_config::settings::SettingsCell;
@@ -141,7 +141,7 @@ impl Node {
 #[derive(Debug)]
 pub struct AccessRecords {
     /// ACL LOG.
-    pub log: AccessLog,
+    pub log: AclLog,
     /// The audit log.
     pub audit: Arc<Audit>,
     /// Addresses with failed logins.
@@ -152,6 +152,6 @@ impl AccessRecords {
     /// Empty records, which follow changes of the settings.
     #[must_use]
     pub(crate) fn new(settings: &SettingsCell) -> Self {
-        Self { log: AccessLog::default(), audit: Audit::new(settings), failed_logins: Mutex::default() }
+        Self { log: AclLog::default(), audit: Audit::new(settings), failed_logins: Mutex::default() }
     }
 }

@@ -101,7 +101,7 @@ impl BlockedCommand {
 pub struct BlockedCommands {
     next_ticket: AtomicU64,
     /// The highest queue position (`turn`) assigned so far.
-    last_turn: AtomicU64,
+    last_queue_position: AtomicU64,
     by_ticket: DashMap<Ticket, Arc<BlockedCommand>>,
     by_client: DashMap<u64, Ticket>,
 }
@@ -137,8 +137,8 @@ impl BlockedCommands {
     /// the end of the queue. Positions are timestamps, so new commands also rank behind commands still in transit from
     /// a previous owner.
     pub fn assign_queue_position(&self, earlier: u64) -> u64 {
-        self.last_turn.fetch_max(earlier.max(rondache_system::clock::unix_us()), Ordering::Relaxed);
-        let next = self.last_turn.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        self.last_queue_position.fetch_max(earlier.max(rondache_system::clock::unix_us()), Ordering::Relaxed);
+        let next = self.last_queue_position.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         if earlier == 0 { next } else { earlier }
     }
 
@@ -211,7 +211,7 @@ impl BlockedCommands {
     /// Ends a client's wait (CLIENT UNBLOCK), either like its timeout or with an error. Returns `false` if the client
     /// is not blocked, or is being served at this moment.
     pub fn unblock(&self, stats: &Stats, client_id: u64, with_error: bool) -> bool {
-        let Some((ticket, waiting)) = self.of_client(client_id) else { return false };
+        let Some((ticket, waiting)) = self.find_by_client_id(client_id) else { return false };
         self.try_unblock_with_reply(ticket, &waiting, |reply| {
             stats.count_outside_batch(|stats| stats.count_call(waiting.command));
             if with_error {
@@ -224,13 +224,13 @@ impl BlockedCommands {
 
     /// Unblocks a client with the error that `refusal` returns, if any. `refusal` gets the command, its arguments and
     /// its database.
-    pub(crate) fn end_if_refused(
+    pub(crate) fn unblock_if_refused(
         &self,
         stats: &Stats,
         client_id: u64,
         refusal: impl FnOnce(u16, &Args<'_>, usize) -> Option<CommandError>,
     ) {
-        if let Some((ticket, waiting)) = self.of_client(client_id)
+        if let Some((ticket, waiting)) = self.find_by_client_id(client_id)
             && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.circumstances.db)
         {
             self.try_unblock_with_reply(ticket, &waiting, |reply| {
@@ -240,7 +240,7 @@ impl BlockedCommands {
         }
     }
 
-    fn of_client(&self, client_id: u64) -> Option<(Ticket, Arc<BlockedCommand>)> {
+    fn find_by_client_id(&self, client_id: u64) -> Option<(Ticket, Arc<BlockedCommand>)> {
         let ticket = self.by_client.get(&client_id).map(|entry| *entry.value())?;
         Some((ticket, self.find_by_ticket(ticket)?))
     }

@@ -272,7 +272,7 @@ impl Node {
     ) {
         let words = args.from(0).enumerate().map(|(index, arg)| {
             // Do not show users' names and passwords.
-            if redact::is_secret_arg(spec, args, index) { redact::REPLACEMENT } else { arg }
+            if redact::is_secret_arg(spec, args, index) { redact::REDACTED_PLACEHOLDER } else { arg }
         });
         self.hub.monitors.feed_command(clock::unix_us(), session.db, source, words);
     }

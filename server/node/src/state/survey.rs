@@ -86,7 +86,7 @@ impl Survey {
         self.links.get_or_init(|| links);
     }
 
-    /// Returns the receiver of the messages for [`Node::on_survey`]. Receivers from later calls get no messages.
+    /// Returns the receiver of the messages for [`Node::on_survey_message`]. Receivers from later calls get no messages.
     pub fn open_inbox(&self) -> mpsc::Receiver<ReceivedSurveyMessage> {
         let (sender, receiver) = mpsc::channel(INBOX_LEN_MAX);
         self.inbox.get_or_init(|| sender);
@@ -205,7 +205,7 @@ impl Node {
     }
 
     /// Handles a message of another member.
-    pub fn on_survey(&self, (from, message): ReceivedSurveyMessage) {
+    pub fn on_survey_message(&self, (from, message): ReceivedSurveyMessage) {
         match message {
             SurveyMessage::Ask => self.survey.send([from], SurveyMessage::Details(Box::new(self.own_survey_details()))),
             SurveyMessage::Details(details) => {

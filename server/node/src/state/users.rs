@@ -63,7 +63,7 @@ impl Node {
     /// Fetches the catalog from a quorum before an item is edited. Editing an outdated version of the item could undo a
     /// deletion.
     pub fn refresh_catalog(&self) -> Result<(), CommandError> {
-        if self.cluster.catalog.read_from_quorum() { Ok(()) } else { Err(NO_QUORUM) }
+        if self.cluster.catalog.try_sync_with_quorum() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
     /// Checks that new settings would not lock out the other live members, if any. It tests only the loopback address,
@@ -144,7 +144,7 @@ impl Node {
     }
 
     fn unblock_if_denied(&self, client: &Client, user: &User) {
-        self.blocked.end_if_refused(&self.stats, client.id, |command, args, db| {
+        self.blocked.unblock_if_refused(&self.stats, client.id, |command, args, db| {
             let call = Call::new(command, args, db);
             let denial = user.check(&call).err()?;
             Some(self.deny(client, user, &call, denial, Context::TopLevel))

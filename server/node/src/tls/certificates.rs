@@ -57,7 +57,7 @@ pub enum TlsError {
     },
     /// The key does not belong to the certificate.
     #[error("tls-key-file is not the key of the certificate in tls-cert-file")]
-    OtherKey,
+    KeyCertificateMismatch,
     /// A list selects no cipher suite.
     #[error("{0} names no supported cipher suite: all have ECDHE, and AES-GCM or ChaCha20")]
     NoCipher(&'static str),
@@ -86,7 +86,7 @@ pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig
             .with_client_cert_verifier(client_cert_verifier(settings, provider)?.allow_unauthenticated().build()?),
     };
     let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
-        RustlsError::InconsistentKeys(_) => TlsError::OtherKey,
+        RustlsError::InconsistentKeys(_) => TlsError::KeyCertificateMismatch,
         other => other.into(),
     })?;
     // Store no TLS sessions on the server. Clients resume with tickets, which only this configuration can decrypt. So a

@@ -58,7 +58,7 @@ impl Connection {
         if let Some(len_max) = self.incoming.is_none().then(|| memory.request_len_max())
             && received + missing > len_max
         {
-            (self.refusal, self.long_arg, self.loan) = (Some(CommandError::NoRoom(len_max)), None, None);
+            (self.refusal, self.long_arg, self.over_budget_read) = (Some(CommandError::NoRoom(len_max)), None, None);
             return true;
         }
         if !self.read_ahead.is_empty() {
@@ -68,8 +68,10 @@ impl Connection {
         // request already holds much memory.
         let is_medium = received + missing <= MEDIUM_REQUEST_BYTES_MAX;
         let holds_little = is_medium || received <= SMALL_BUFFER_BYTES_MAX;
-        self.loan.take_if(|loan| loan.is_medium != is_medium || holds_little && loan.received == received);
-        if let Some(OverBudgetRead { overdraft, received: before, due, .. }) = self.loan.as_deref_mut() {
+        self.over_budget_read.take_if(|over_budget_read| {
+            over_budget_read.is_medium != is_medium || holds_little && over_budget_read.received == received
+        });
+        if let Some(OverBudgetRead { overdraft, received: before, due, .. }) = self.over_budget_read.as_deref_mut() {
             let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / RECEIVE_BYTES_PER_MS_MIN;
             let (earned, now) = (*due + Duration::from_millis(earned_ms as u64), Instant::now());
             *due = if overdraft.has_waiters() { earned.min(now + STALL_MAX) } else { now + STALL_MAX };
@@ -82,10 +84,10 @@ impl Connection {
         let mut granted = pin!(memory.acquire_overdraft(received + missing));
         while !memory.fits_in_flight_budget(missing) && !self.session.client.mailbox.is_closing() {
             let Ok(overdraft) = timeout(CHECK_INTERVAL, &mut granted).await else { continue };
-            for _ in (0..(received + missing) / CONGESTED_BYTES_PER_MS).take_while(|_| memory.is_congested()) {
+            for _ in (0..(received + missing) / CONGESTED_BYTES_PER_MS).take_while(|_| memory.queues_exceed_budget()) {
                 sleep(Duration::from_millis(1)).await;
             }
-            self.loan =
+            self.over_budget_read =
                 Some(Box::new(OverBudgetRead { overdraft, is_medium, received, due: Instant::now() + STALL_MAX }));
             break;
         }

@@ -93,7 +93,7 @@ pub(crate) struct Connection {
     /// Counts the buffers of the remote requests as in-flight memory.
     remote_charge: InFlightCharge,
     /// Set while the incomplete request is read beyond the memory budget.
-    loan: Option<Box<admission::OverBudgetRead>>,
+    over_budget_read: Option<Box<admission::OverBudgetRead>>,
     /// The error for a refused request. Set while the rest of that request is read and discarded.
     refusal: Option<CommandError>,
     /// The bytes that this client has published to other nodes since it last waited for them to catch up.
@@ -132,7 +132,7 @@ impl Connection {
             is_draining: false,
             remote: None,
             remote_charge: node.memory.charge(0),
-            loan: None,
+            over_budget_read: None,
             refusal: None,
             published_bytes: 0,
         })
@@ -166,7 +166,7 @@ impl Connection {
             let goes_on = match end {
                 BatchEnd::Drained | BatchEnd::Flush => true,
                 BatchEnd::Blocked(blocked) => self.wait_blocked(blocked).await,
-                BatchEnd::Before(delay) => self.wait_for(delay).await,
+                BatchEnd::Before(delay) => self.wait_before_next_command(delay).await,
                 BatchEnd::Close => false,
             };
             if !goes_on {
@@ -187,15 +187,15 @@ impl Connection {
         if !self.wait_for_read_budget().await {
             return BatchEnd::Close;
         }
-        let has_loan = self.loan.is_some();
+        let is_reading_over_budget = self.over_budget_read.is_some();
         let turn = poll_fn(|cx| with_worker(|worker| self.poll_serve_batch(cx, worker)));
-        if !has_loan {
+        if !is_reading_over_budget {
             return turn.await;
         }
         let end = tokio::time::timeout(admission::CHECK_INTERVAL, turn).await.unwrap_or(BatchEnd::Drained);
         // Release the right to exceed the memory budget, because the connection is about to wait for something other
         // than input.
-        self.loan.take_if(|_| self.has_more || !self.unsent.is_empty());
+        self.over_budget_read.take_if(|_| self.has_more || !self.unsent.is_empty());
         end
     }
 
@@ -345,7 +345,7 @@ impl Connection {
         worker.runner.batch.long = self.long_arg.take();
         let turn = self.execute(worker, &pending, &mut from, out);
         self.long_arg = worker.runner.batch.long.take().filter(|_| from == 0);
-        self.loan.take_if(|_| from > 0);
+        self.over_budget_read.take_if(|_| from > 0);
         if self.ends_in_long_arg(worker) {
             self.buffer_unexecuted_input(worker, &pending[from..]);
         } else {

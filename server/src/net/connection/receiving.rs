@@ -43,7 +43,7 @@ impl Connection {
     pub(super) fn ends_in_long_arg(&self, worker: &Worker) -> bool {
         !self.has_more
             && self.long_arg.is_none()
-            && self.parser.open_bulk().is_some_and(|bulk| {
+            && self.parser.incomplete_bulk().is_some_and(|bulk| {
                 bulk.len > EMBEDDED_LEN_MAX
                     && bulk.index >= LONG_ARG_INDEX_MIN
                     && bulk.len <= worker.runner.settings.query_buffer_len_max
@@ -56,7 +56,7 @@ impl Connection {
     /// long argument, that argument goes to `incoming` instead.
     pub(super) fn buffer_unexecuted_input(&mut self, worker: &Worker, rest: &[u8]) {
         self.had_long_arg = self.ends_in_long_arg(worker);
-        let Some(bulk) = self.parser.open_bulk().filter(|_| self.had_long_arg) else {
+        let Some(bulk) = self.parser.incomplete_bulk().filter(|_| self.had_long_arg) else {
             self.pending.extend_from_slice(rest);
             return;
         };

@@ -41,7 +41,8 @@ impl Connection {
     pub(super) async fn wait_for_remote(&mut self, key: RemoteBatchKey, end: &mut BatchEnd) -> bool {
         let mut interruptions = with_worker(|worker| {
             let remote = worker.links.batch_mut(key)?;
-            let (is_blocking, ends_on_client_input) = (remote.may_take_long(), remote.waiting_reads().is_some());
+            let (is_blocking, ends_on_client_input) =
+                (remote.may_outlast_request_deadline(), remote.waiting_reads().is_some());
             Some(RemoteWaitInterrupts { is_blocking, ends_on_client_input, is_killed: false })
         })
         .unwrap_or_default();
@@ -61,7 +62,11 @@ impl Connection {
                     unacked::wait_for_replica_acks(&self.node, &mut unacked, unacked::replica_ack_timeout(&self.node))
                         .await;
                     with_worker(|worker| {
-                        worker.links.batch_mut(key).into_iter().for_each(|remote| remote.reject_unconfirmed(&unacked))
+                        worker
+                            .links
+                            .batch_mut(key)
+                            .into_iter()
+                            .for_each(|remote| remote.retry_or_fail_unconfirmed_writes(&unacked))
                     });
                     true
                 }
@@ -189,7 +194,7 @@ impl Connection {
         let Some(remote) = worker.links.remove(key) else { return false };
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
-        if remote.may_take_long() && remote.items.first().is_some_and(|pop| pop.is_write) {
+        if remote.may_outlast_request_deadline() && remote.items.first().is_some_and(|pop| pop.is_write) {
             // Send all queued push messages before the reply of a blocking pop. An invalidation may safely overtake
             // that reply, because no client caches a popped element.
             self.queue_push_messages(u64::MAX);

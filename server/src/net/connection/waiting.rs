@@ -108,7 +108,7 @@ impl Connection {
     }
 
     /// Waits until the next command may run. Returns `false` if the connection is closed, or must be.
-    pub(super) async fn wait_for(&mut self, delay: DelayReason) -> bool {
+    pub(super) async fn wait_before_next_command(&mut self, delay: DelayReason) -> bool {
         let reads = &mut self.session.read_wait;
         match delay {
             DelayReason::Replies => {}

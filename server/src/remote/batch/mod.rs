@@ -68,7 +68,7 @@ pub(crate) struct RemoteBatch {
     pub(crate) schedule: RetrySchedule,
     pub(crate) kind: Kind,
     /// Whether a request may enter its owner's slow log.
-    pub(crate) is_timed: bool,
+    pub(crate) may_enter_slow_log: bool,
     /// The client's address and name, if they are sent to the owners for their command logs.
     pub(crate) client: Option<(SocketAddr, String)>,
 }
@@ -93,7 +93,7 @@ pub(crate) struct RetrySchedule {
     /// Frames sent so far.
     pub(crate) frames: u16,
     /// `Routing::change_count` when requests were last dispatched. Another value means that routes have changed since.
-    pub(crate) seen_changes: u64,
+    pub(crate) seen_route_changes: u64,
     /// The request bytes that this batch has added to `Links::parked_bytes`, the total that waits for slot owners.
     pub(crate) parked_bytes: usize,
     pub(crate) waker: Option<std::task::Waker>,
@@ -111,7 +111,7 @@ impl RetrySchedule {
             pause,
             tries: 0,
             frames: 0,
-            seen_changes: 0,
+            seen_route_changes: 0,
             parked_bytes: 0,
             waker,
         }
@@ -321,7 +321,7 @@ impl RemoteBatch {
             let route = routing.route(item.slot);
             item.seen != Some(route) && route != Route::Parked
         };
-        self.schedule.seen_changes != routing.change_count()
+        self.schedule.seen_route_changes != routing.change_count()
             && self
                 .items
                 .iter()
@@ -329,7 +329,7 @@ impl RemoteBatch {
     }
 
     /// Whether the batch may wait for longer than `request-deadline`.
-    pub(crate) fn may_take_long(&self) -> bool {
+    pub(crate) fn may_outlast_request_deadline(&self) -> bool {
         matches!(self.kind, Kind::Blocking(_) | Kind::Wait(_) | Kind::FirstReady(_))
     }
 
@@ -367,7 +367,7 @@ impl RemoteBatch {
         self.gathers.clear();
         self.unacked.clear();
         self.written.clear();
-        (self.is_timed, self.client) = (false, None);
+        (self.may_enter_slow_log, self.client) = (false, None);
         (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
         self.schedule = RetrySchedule::new(self.schedule.began, None);
     }
@@ -560,7 +560,7 @@ impl RemoteBatch {
 
     /// Handles local writes that the replicas have not confirmed. A write with a write id is retried if its slot has
     /// moved. The other replies become errors.
-    pub(crate) fn reject_unconfirmed(&mut self, unconfirmed: &[UnackedWrite]) {
+    pub(crate) fn retry_or_fail_unconfirmed_writes(&mut self, unconfirmed: &[UnackedWrite]) {
         let mut lost = Vec::new();
         for write in unconfirmed {
             let Some((nth, item)) = write.nth.and_then(|nth| Some((nth, self.items.get_mut(nth)?))) else { continue };

@@ -229,7 +229,7 @@ fn lost_local_write_and_later_reads_are_sent_to_the_next_owner() {
     let new_request = [read, new_request(0), read, NewRequest { slot: 2, ..read }];
     new_request.into_iter().for_each(|new_request| remote.push(new_request, None, |_| {}));
     (0..4).for_each(|index| resolve_with_reply(&mut remote, index, b"+"));
-    remote.reject_unconfirmed(&[unconfirmed_write(Some(1), 0..0, true)]);
+    remote.retry_or_fail_unconfirmed_writes(&[unconfirmed_write(Some(1), 0..0, true)]);
     let waits: Vec<bool> = remote.items.iter().map(|item| item.state == State::Waiting).collect();
     assert_eq!((waits, remote.unresolved), (vec![false, true, true, false], 2));
     let retries: Vec<bool> = remote.items.iter().map(|item| item.may_have_run).collect();
@@ -241,7 +241,10 @@ fn lost_write_does_not_run_after_a_later_confirmed_write() {
     let mut remote = RemoteBatch::default();
     (0..3).for_each(|_| remote.push(new_request(0), None, |_| {}));
     (0..3).for_each(|index| resolve_with_reply(&mut remote, index, b"+"));
-    remote.reject_unconfirmed(&[unconfirmed_write(Some(2), 0..0, true), unconfirmed_write(Some(0), 0..0, true)]);
+    remote.retry_or_fail_unconfirmed_writes(&[
+        unconfirmed_write(Some(2), 0..0, true),
+        unconfirmed_write(Some(0), 0..0, true),
+    ]);
     assert_eq!((remote.reply(0), remote.reply(1)), (Err(ForwardFailure::OutcomeUnknown), Ok(&b"+"[..])));
     assert_eq!((remote.items[2].state, remote.unresolved), (State::Waiting, 1));
 }
@@ -252,7 +255,7 @@ fn lost_write_without_an_id_has_an_unknown_outcome() {
     remote.local.extend_from_slice(b"+1\r\n+2\r\n");
     remote.push(NewRequest { slot: NO_SLOT, target: Target::Here, ..new_request(8) }, None, |_| {});
     resolve_with_reply(&mut remote, 0, b"+3\r\n");
-    remote.reject_unconfirmed(&[
+    remote.retry_or_fail_unconfirmed_writes(&[
         unconfirmed_write(None, 0..4, false),
         unconfirmed_write(None, 4..8, true),
         unconfirmed_write(Some(0), 0..0, true),

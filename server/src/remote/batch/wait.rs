@@ -22,9 +22,9 @@ pub(crate) struct WaitCommandState {
     /// The properties of the requests to the owners.
     pub(crate) new_request: NewRequest,
     /// The number of replicas that had the writes at the last poll.
-    counted: i64,
+    replicas_at_last_poll: i64,
     /// How many times the owners were asked.
-    counts: u32,
+    completed_polls: u32,
 }
 
 impl WaitCommandState {
@@ -33,7 +33,7 @@ impl WaitCommandState {
         let (wanted, timeout_ms) = (args.integer(1).ok()?, u64::try_from(args.integer(2).ok()?).ok()?);
         // A timeout beyond the clock's range is no limit.
         let until = if timeout_ms == 0 { None } else { now.checked_add(Duration::from_millis(timeout_ms)) };
-        Some(Self { wanted, until, new_request, counted: 0, counts: 0 })
+        Some(Self { wanted, until, new_request, replicas_at_last_poll: 0, completed_polls: 0 })
     }
 
     fn has_timed_out(&self, now: Instant) -> bool {
@@ -51,14 +51,14 @@ impl RemoteBatch {
     /// or this is no WAIT. `is_alone`: there is no other node that could be a replica.
     pub(crate) fn next_wait_poll(&mut self, now: Instant, is_alone: bool) -> Option<Instant> {
         let Kind::Wait(mut wait) = self.kind else { return None };
-        wait.counted = self.gathers.first().map_or(0, |gather| gather.min_integer_reply(self, 0));
-        if wait.counted >= wait.wanted || is_alone || wait.has_timed_out(now) {
+        wait.replicas_at_last_poll = self.gathers.first().map_or(0, |gather| gather.min_integer_reply(self, 0));
+        if wait.replicas_at_last_poll >= wait.wanted || is_alone || wait.has_timed_out(now) {
             self.kind = Kind::Wait(wait);
             self.end_wait(false);
             return None;
         }
-        let pause = POLL_PAUSE_MIN * 2_u32.saturating_pow(wait.counts.min(8));
-        wait.counts += 1;
+        let pause = POLL_PAUSE_MIN * 2_u32.saturating_pow(wait.completed_polls.min(8));
+        wait.completed_polls += 1;
         self.kind = Kind::Wait(wait);
         let at = now + pause.min(POLL_PAUSE_MAX);
         Some(wait.until.map_or(at, |until| until.min(at)))
@@ -86,7 +86,7 @@ impl RemoteBatch {
         let mut reply = ReplyWriter::new(&mut self.local, RespVersion::V2);
         match with_error {
             true => reply.raw(UNBLOCKED_ERROR),
-            false => reply.integer(wait.counted),
+            false => reply.integer(wait.replicas_at_last_poll),
         }
     }
 }

@@ -313,23 +313,28 @@ pub(crate) struct RemoteBatchKey {
 /// The total buffer capacity that a worker's idle links keep for reuse when their send queues are shrunk.
 const QUEUE_BYTES_KEPT: usize = 1024 * 1024;
 
-const INDEX_BITS: u32 = 24;
-const FRAME_BITS: u32 = 16;
+const BATCH_INDEX_BITS: u32 = 24;
+const FRAME_NUMBER_BITS: u32 = 16;
 
 impl RemoteBatchKey {
     /// The id of this batch's frame with the number `frame`.
     fn frame_id(self, frame: u16) -> u64 {
-        u64::from(self.generation) << (INDEX_BITS + FRAME_BITS) | u64::from(frame) << INDEX_BITS | u64::from(self.index)
+        u64::from(self.generation) << (BATCH_INDEX_BITS + FRAME_NUMBER_BITS)
+            | u64::from(frame) << BATCH_INDEX_BITS
+            | u64::from(self.index)
     }
 
     /// The batch of a frame, and the frame's number within it.
     fn of_frame(id: u64) -> (Self, u16) {
-        let index = (id & ((1 << INDEX_BITS) - 1)) as u32;
-        (Self { index, generation: (id >> (INDEX_BITS + FRAME_BITS)) as u32 }, (id >> INDEX_BITS) as u16)
+        let index = (id & ((1 << BATCH_INDEX_BITS) - 1)) as u32;
+        (
+            Self { index, generation: (id >> (BATCH_INDEX_BITS + FRAME_NUMBER_BITS)) as u32 },
+            (id >> BATCH_INDEX_BITS) as u16,
+        )
     }
 
     fn next_generation(self) -> u32 {
-        (self.generation + 1) & ((1 << (64 - INDEX_BITS - FRAME_BITS)) - 1)
+        (self.generation + 1) & ((1 << (64 - BATCH_INDEX_BITS - FRAME_NUMBER_BITS)) - 1)
     }
 }
 
@@ -371,7 +376,7 @@ impl Links {
             (self.batch_cells.len() - 1) as u32
         });
         let place = &mut self.batch_cells[index as usize];
-        place.write_number_min = (!remote.may_take_long()).then_some(self.next_write_number);
+        place.write_number_min = (!remote.may_outlast_request_deadline()).then_some(self.next_write_number);
         place.remote = Some(remote);
         RemoteBatchKey { index, generation: place.generation }
     }
@@ -492,7 +497,7 @@ impl Links {
         let Some(mut remote) = self.check_out_batch(key) else { return };
         remote.schedule.retry_at = None;
         // Read the change counter before the routes, so that a concurrent route change is not missed.
-        remote.schedule.seen_changes = routing.change_count();
+        remote.schedule.seen_route_changes = routing.change_count();
         self.decided.clear();
         let mut frames = SmallVec::<[OpenFrame; 2]>::new();
         let mut is_held_up = false;
@@ -517,7 +522,7 @@ impl Links {
             }
             match decision {
                 _ if remote.items[index].was_lost_at_two_dead_peers(routing) => {
-                    remote.fail_if_unsent(index, ForwardFailure::TwoDeaths);
+                    remote.fail_if_unsent(index, ForwardFailure::TwoOwnersDied);
                 }
                 // Fail with BUSY if a script holds up the peer. Still send SCRIPT KILL (`Merge::AnyOk`): a separate
                 // control message ends the script, and then the peer replies.
@@ -980,7 +985,7 @@ impl Links {
         let new_bytes = remote.requests.len().saturating_sub(remote.schedule.parked_bytes);
         if new_bytes > 0 {
             if self.parked_bytes + new_bytes > PARKED_BYTES_MAX {
-                return remote.fail_all_unsent(ForwardFailure::TooManyWait);
+                return remote.fail_all_unsent(ForwardFailure::TooManyWaitingRequests);
             }
             remote.schedule.parked_bytes += new_bytes;
             self.parked_bytes += new_bytes;

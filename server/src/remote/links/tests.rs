@@ -214,7 +214,7 @@ fn sent_requests_get_replies_when_too_many_bytes_wait() {
     let key = insert_write_batch(&mut links, &[1, 2]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
-    assert_eq!(links.batch_mut(key).unwrap().reply(1), Err(ForwardFailure::TooManyWait));
+    assert_eq!(links.batch_mut(key).unwrap().reply(1), Err(ForwardFailure::TooManyWaitingRequests));
     links.on_reply_frame(PEER, &reply(id, &[Status::Done]), now).unwrap();
     assert_eq!(done_flags(&mut links, key), [true, false]);
 }

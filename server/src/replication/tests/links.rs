@@ -77,7 +77,7 @@ fn begin_replicas(world: &mut World, slots: &[u16]) {
 }
 
 /// Two nodes. The second has replicas that the slot table does not list.
-async fn with_unlisted_replicas() -> World {
+async fn world_with_unlisted_replicas() -> World {
     let mut world = World::new(2, 1);
     slots().iter().for_each(|slot| world.assign_slot_to_first_node(*slot));
     KEYS.iter().for_each(|key| drop(world.0[0].run(&format!("SET {key} 1"))));
@@ -112,7 +112,7 @@ fn replica_key_counts(world: &World) -> [usize; 2] {
 
 #[tokio::test(start_paused = true)]
 async fn unlisted_replica_stays_while_its_owner_feeds_it() {
-    let mut world = with_unlisted_replicas().await;
+    let mut world = world_with_unlisted_replicas().await;
     for _ in 0..3 {
         run_for_seconds(&world, CHECKS_UNTIL_ABANDONED).await;
         KEYS.iter().for_each(|key| drop(world.0[0].run(&format!("INCR {key}"))));
@@ -123,7 +123,7 @@ async fn unlisted_replica_stays_while_its_owner_feeds_it() {
 
 #[tokio::test(start_paused = true)]
 async fn unlisted_replica_is_abandoned_after_its_owner_declares_it_dead() {
-    let world = with_unlisted_replicas().await;
+    let world = world_with_unlisted_replicas().await;
     declare_replica_dead_at_owner(&world).await;
     run_for_seconds(&world, CHECKS_UNTIL_ABANDONED - 1).await;
     assert_eq!(replica_key_counts(&world), [1, 1], "its owner may come back");
@@ -137,7 +137,7 @@ async fn unlisted_replica_is_abandoned_after_its_owner_declares_it_dead() {
 
 #[tokio::test(start_paused = true)]
 async fn listed_replica_stays_without_its_owner() {
-    let mut world = with_unlisted_replicas().await;
+    let mut world = world_with_unlisted_replicas().await;
     let owner = world.id(0);
     world.0[1].storage.execute_order(slots()[0], Order::Follow { epoch: 1, owner: Some(owner), is_replica: true });
     declare_replica_dead_at_owner(&world).await;
@@ -151,7 +151,7 @@ async fn listed_replica_stays_without_its_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_comes_back_keeps_only_the_replicas_that_it_begins_anew() {
-    let mut world = with_unlisted_replicas().await;
+    let mut world = world_with_unlisted_replicas().await;
     declare_replica_dead_at_owner(&world).await;
     begin_replicas(&mut world, &slots()[..1]);
     run_for_seconds(&world, 2 * CHECKS_UNTIL_ABANDONED).await;
@@ -163,7 +163,7 @@ async fn an_owner_that_comes_back_keeps_only_the_replicas_that_it_begins_anew() 
 
 #[tokio::test(start_paused = true)]
 async fn unlisted_replica_is_abandoned_after_its_stream_overflows() {
-    let mut world = with_unlisted_replicas().await;
+    let mut world = world_with_unlisted_replicas().await;
     world.0[0].replication.streams().iter().for_each(|stream| stream.discard_unacked());
     assert_eq!(world.0[0].drain_events().iter().filter(|event| matches!(event, (_, Event::Lost { .. }))).count(), 2);
     let replica = world.id(1);

@@ -33,7 +33,7 @@ fn replies_without_replica_acks(lines: &[&str]) -> String {
     let mut remote = worker.links.remove(remote.expect("its writes wait for the replica")).unwrap();
     remote.local = out;
     let unacked = std::mem::take(&mut remote.unacked);
-    remote.reject_unconfirmed(&unacked);
+    remote.retry_or_fail_unconfirmed_writes(&unacked);
     let mut replies = Vec::new();
     remote.assemble(&mut replies);
     world.deliver_all_frames();

@@ -58,7 +58,7 @@ impl TestNode {
 }
 
 /// A write that needs one acknowledgement, while its slot has no replica.
-fn unacked_of(written: WrittenSlot) -> UnackedWrite {
+fn write_awaiting_one_ack(written: WrittenSlot) -> UnackedWrite {
     UnackedWrite {
         written,
         others: vec![],
@@ -196,7 +196,7 @@ async fn a_write_that_waits_for_a_replica_is_confirmed_once_its_slot_is_handed_o
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].record_last_write_position();
     let written = world.0[0].written[0];
-    let unacked = || vec![unacked_of(written)];
+    let unacked = || vec![write_awaiting_one_ack(written)];
     let mut before = unacked();
     unacked::wait_for_replica_acks(&world.0[0].node, &mut before, ACK_TIMEOUT).await;
     assert_eq!(before.len(), 1, "there is no replica");
@@ -214,7 +214,7 @@ async fn a_write_that_waits_for_a_replica_waits_no_more_once_its_slot_was_taken_
     world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].record_last_write_position();
-    let mut unacked = vec![unacked_of(world.0[0].written[0])];
+    let mut unacked = vec![write_awaiting_one_ack(world.0[0].written[0])];
     let other = world.id(1);
     world.0[0].discard_and_route_to(slot(), 2, Some(other));
     let began = tokio::time::Instant::now();
@@ -235,7 +235,7 @@ async fn a_write_that_waits_beside_one_whose_slot_was_taken_away_is_still_confir
     let lost = world.0[0].written[0];
     world.0[0].run(&format!("INCR {KEPT_KEY}"));
     let at = world.0[0].node.store.with_slot_control(kept, |control| control.position());
-    let mut unacked = vec![unacked_of(lost), unacked_of(WrittenSlot { slot: kept, at })];
+    let mut unacked = vec![write_awaiting_one_ack(lost), write_awaiting_one_ack(WrittenSlot { slot: kept, at })];
     let other = world.id(1);
     world.0[0].discard_and_route_to(slot(), 2, Some(other));
     let node = world.0[0].node.clone();

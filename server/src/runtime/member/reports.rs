@@ -18,7 +18,7 @@ use crate::replication::Replication;
 
 /// How often members report in clusters of up to [`FULL_REPORT_RATE_MEMBERS_MAX`]. Each report goes to all members, so
 /// in larger clusters the interval grows with the square root of the size: to 2 s with 32 members, and 11 s with 1,000.
-const INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const FULL_REPORT_RATE_MEMBERS_MAX: usize = 8;
 
 fn own_report(node: &Node, replication: &Replication) -> MemberReport {
@@ -54,7 +54,7 @@ impl Reports {
         view: &View,
     ) -> Option<MemberReport> {
         let interval =
-            INTERVAL.mul_f64((view.live().count() as f64 / FULL_REPORT_RATE_MEMBERS_MAX as f64).sqrt().max(1.0));
+            REPORT_INTERVAL.mul_f64((view.live().count() as f64 / FULL_REPORT_RATE_MEMBERS_MAX as f64).sqrt().max(1.0));
         if self.built_at.is_some_and(|built_at| built_at.elapsed() < interval) {
             return None;
         }

@@ -206,7 +206,7 @@ impl LastRunFiles {
             for SavedMember { info, .. } in before.into_iter().flat_map(|before| &mut before.members) {
                 info.is_leaving &= NodeRun::of(info).is_none_or(|run| !stayed.contains(&run));
             }
-            remains.offer.stayed = if is_fresh(settings, at_ms) { stayed } else { Vec::new() };
+            remains.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
         }
         let modified = |path: &PathBuf| disk::metadata(path).ok().map(|file| file.modified_us);
         let dump = dump_path(settings);
@@ -265,7 +265,7 @@ impl LastRunFiles {
             }
         };
         let mut file = proof::SnapshotFile {
-            is_too_old: header.as_ref().is_some_and(|header| !is_fresh(settings, header.saved_ms)),
+            is_too_old: header.as_ref().is_some_and(|header| !is_young_enough_to_restore(settings, header.saved_ms)),
             header,
             has_successor,
             is_node_alone: self.is_alone,
@@ -304,7 +304,7 @@ impl LastRunFiles {
     }
 }
 
-fn is_fresh(settings: &Settings, saved_ms: u64) -> bool {
+fn is_young_enough_to_restore(settings: &Settings, saved_ms: u64) -> bool {
     clock::unix_ms().abs_diff(saved_ms) < settings.snapshots.restore_age_ms_max
 }
 

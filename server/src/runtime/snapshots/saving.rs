@@ -36,7 +36,7 @@ use super::{
 };
 
 /// How often the save points are checked.
-const TICK: Duration = Duration::from_secs(1);
+const SAVE_POINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failure, the next automatic save begins at least this long after the failed one began, as in Redis.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// From the start of one save to the next automatic one, at least the save's duration times this factor must pass. So
@@ -53,7 +53,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run(node: Arc<Node>) {
     // A process that was killed during a save may have left its temporary file.
     let _ = fs::remove_file(temporary_path(&node.settings.load()));
-    let mut ticks = node.activity.ticks(TICK);
+    let mut ticks = node.activity.ticks(SAVE_POINT_CHECK_INTERVAL);
     loop {
         if is_save_due(&node) {
             let node = node.clone();
@@ -151,7 +151,9 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
         // Skip the final save only if SHUTDOWN has just saved. An unchanged `key_change_count` alone is not enough,
         // because it does not count changes of function libraries.
         let is_recent = state.saves_at_end == Some(true)
-            && state.saved_ms.is_some_and(|at_ms| clock::unix_ms() < at_ms + TICK.as_millis() as u64);
+            && state
+                .saved_ms
+                .is_some_and(|at_ms| clock::unix_ms() < at_ms + SAVE_POINT_CHECK_INTERVAL.as_millis() as u64);
         (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.key_change_count())
     };
     let is_alone = !node.cluster.routing.is_clustered();

@@ -74,7 +74,7 @@ pub(in crate::simulation) enum ClientRequest {
     /// BLPOP from the lists of some slots.
     Pop(Vec<u16>),
     /// SET with PX, on a key that is used only to check deadlines. The fields are slot, value, and TTL in ms.
-    SetFor(u16, i64, u64),
+    SetWithTtl(u16, i64, u64),
     /// MGET, MSET and DEL of the keys of several slots.
     GetSome(Vec<u16>),
     SetSome(Vec<u16>, i64),
@@ -135,7 +135,7 @@ impl ClientRequest {
             9..=12 => Self::Set(subject, value),
             13..=16 => Self::Increment(subject),
             17 | 18 => Self::Delete(subject),
-            _ => Self::SetFor(slot, value, random.u64(TTL_MS)),
+            _ => Self::SetWithTtl(slot, value, random.u64(TTL_MS)),
         }
     }
 
@@ -183,7 +183,7 @@ impl ClientRequest {
             Self::Pop(slots) => {
                 slots.iter().fold("BLPOP".to_owned(), |line, slot| format!("{line} {}", list_key_of(*slot))) + " 1"
             }
-            Self::SetFor(slot, value, ttl_ms) => format!("SET {}ttl {value} PX {ttl_ms}", hash_tag_of(*slot)),
+            Self::SetWithTtl(slot, value, ttl_ms) => format!("SET {}ttl {value} PX {ttl_ms}", hash_tag_of(*slot)),
             Self::GetSome(slots) => format!("MGET {}", tags(slots)),
             Self::SetSome(slots, value) => {
                 slots.iter().fold("MSET".to_owned(), |line, slot| format!("{line} {} {value}", hash_tag_of(*slot)))
@@ -219,7 +219,7 @@ impl ClientRequest {
                 vec![subject.slot]
             }
             Self::Push(slot, _)
-            | Self::SetFor(slot, ..)
+            | Self::SetWithTtl(slot, ..)
             | Self::SetPair(slot, _)
             | Self::IncrementPair(slot)
             | Self::GetPair(slot)
@@ -240,7 +240,7 @@ impl ClientRequest {
             (Self::Set(subject, value), _) => vec![(*subject, Action::Write(*value))],
             (Self::Increment(subject), Value::Integer(number)) => vec![(*subject, Action::Increment(*number))],
             (Self::Delete(subject), Value::Integer(count)) => vec![(*subject, Action::Delete(*count == 1))],
-            (Self::SetFor(..) | Self::Push(..) | Self::Pop(_), _) => Vec::new(),
+            (Self::SetWithTtl(..) | Self::Push(..) | Self::Pop(_), _) => Vec::new(),
             (Self::GetSome(slots), Value::Array(found)) if found.len() == slots.len() => {
                 slots.iter().zip(found).map(|(slot, found)| (key(slot), Action::Read(value_of(found)))).collect()
             }

@@ -77,7 +77,7 @@ pub(in crate::simulation) struct History {
     /// Hosts without a quorum. Their reads may be old, and are checked separately.
     pub(in crate::simulation) cut_off: BTreeSet<usize>,
     /// The replies from the hosts in `cut_off`.
-    pub(in crate::simulation) told: Vec<MinorityReply>,
+    pub(in crate::simulation) minority_replies: Vec<MinorityReply>,
 }
 
 impl History {
@@ -133,8 +133,8 @@ impl History {
     }
 
     /// Records the replies to a call.
-    pub(super) fn note_answer(&mut self, call: &Call, replies: &[u8], now: Now) {
-        self.note_end(call, now);
+    pub(super) fn record_call_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
+        self.record_call_end(call, now);
         let mut replies = parse_replies(replies);
         let pushes = replies.iter().take_while(|reply| matches!(reply, Value::Push(_))).count();
         self.note_invalidations(replies.drain(..pushes));
@@ -155,7 +155,7 @@ impl History {
         };
         if self.cut_off.contains(&call.host) {
             let (called_ms, told_ms) = (call.called_ms, now.ms);
-            self.told.push(MinorityReply {
+            self.minority_replies.push(MinorityReply {
                 host: call.host,
                 ask: ask.clone(),
                 called_ms,
@@ -167,7 +167,7 @@ impl History {
             Ok(actions) => {
                 self.answered += 1;
                 match (ask, reply) {
-                    (&ClientRequest::SetFor(slot, value, ttl_ms), _) => {
+                    (&ClientRequest::SetWithTtl(slot, value, ttl_ms), _) => {
                         self.timed.push(TtlWrite { slot, value, ttl_ms, called_ms: call.called_ms });
                     }
                     (ClientRequest::Push(_, element), _) => _ = self.queues.pushed.insert(*element),
@@ -197,11 +197,11 @@ impl History {
 
     /// Records a call without replies. It may have been executed, or may still be.
     pub(super) fn record_unanswered_call(&mut self, call: &Call, now: Now) {
-        self.note_end(call, now);
+        self.record_call_end(call, now);
         call.asks.iter().for_each(|ask| self.record_unknown_outcome(call, ask));
     }
 
-    fn note_end(&mut self, call: &Call, now: Now) {
+    fn record_call_end(&mut self, call: &Call, now: Now) {
         self.ended.insert(call.client, Duration::from_millis(now.ms));
     }
 

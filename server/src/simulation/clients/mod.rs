@@ -73,7 +73,7 @@ impl Application for History {
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
-        self.note_answer(call, replies, now);
+        self.record_call_replies(call, replies, now);
     }
 }
 
@@ -206,7 +206,7 @@ impl Client {
                     Poll::Pending => State::Confirming(call, key, confirming),
                     Poll::Ready(unconfirmed) => {
                         if let Some(remote) = node.worker.links.batch_mut(key) {
-                            remote.reject_unconfirmed(&unconfirmed);
+                            remote.retry_or_fail_unconfirmed_writes(&unconfirmed);
                         }
                         self.drive_remote(call, key, &mut connection, node, application, now)
                     }

@@ -154,7 +154,7 @@ impl World {
     pub(in crate::simulation) fn drop_coordinator_messages_to(&mut self, host: usize) {
         self.add_to_trace(&("unanswered", host));
         self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
-        self.unanswered = Some(host);
+        self.host_without_coordinator_messages = Some(host);
     }
 
     pub(in crate::simulation) fn freeze(&mut self, host: usize, ms: u64) {
@@ -179,7 +179,7 @@ impl World {
         let smaller = std::cmp::min_by_key(side, &rest, nodes_on);
         self.faults.mark_faulty(smaller.iter().copied(), self.now_ms);
         self.faults.has_cut = true;
-        self.faults.is_split |= self.are_clients_on && !smaller.is_subset(&self.avoided);
+        self.faults.is_split |= self.are_clients_on && !smaller.is_subset(&self.hosts_without_clients);
         self.network.cut_off(side, self.hosts.len(), is_one_way);
     }
 
@@ -214,6 +214,6 @@ impl World {
     pub(in crate::simulation) fn heal(&mut self) {
         self.add_to_trace(&"heal");
         self.network.heal();
-        self.unanswered = None;
+        self.host_without_coordinator_messages = None;
     }
 }

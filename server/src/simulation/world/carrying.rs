@@ -57,7 +57,7 @@ impl World {
                     }
                 }
                 OutgoingMessage::Control(to, Control::Coordinator(_))
-                    if self.unanswered == Some(self.host_by_node[&to]) => {}
+                    if self.host_without_coordinator_messages == Some(self.host_by_node[&to]) => {}
                 OutgoingMessage::Control(to, message) => {
                     self.send(host, self.host_by_node[&to], Some(to), NodeInput::Control(node.identity, message));
                 }
@@ -88,7 +88,7 @@ impl World {
             match &self.hosts[to].node {
                 _ if !self.network.is_connected_both_ways(host, to) => found.push(SeedProbeResult::Silence),
                 None => found.push(SeedProbeResult::Nobody),
-                Some(other) if !other.is_joined => found.push(SeedProbeResult::Seeker(other.identity)),
+                Some(other) if !other.is_joined => found.push(SeedProbeResult::SearchingNode(other.identity)),
                 Some(_) => self.send(host, to, None, NodeInput::Join(Box::new(me.clone()))),
             }
         }

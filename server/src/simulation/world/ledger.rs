@@ -143,7 +143,8 @@ impl World {
             self.random.usize(..=self.ledger.keys.len() * 2 / 3),
             INVALIDATING_COMMANDS[self.random.usize(..INVALIDATING_COMMANDS.len())],
         );
-        let mut hosts: Vec<usize> = (0..self.hosts.len()).filter(|host| !self.avoided.contains(host)).collect();
+        let mut hosts: Vec<usize> =
+            (0..self.hosts.len()).filter(|host| !self.hosts_without_clients.contains(host)).collect();
         self.random.shuffle(&mut hosts);
         let key = &self.ledger.keys[at];
         let node = hosts.into_iter().find_map(|host| self.node_if_serving(host, key.slot));

@@ -173,7 +173,7 @@ pub(super) struct World {
     operator: RuleChangeLog,
     ledger: CanaryKeys,
     /// A host that gets no messages of coordinators, although gossip reaches it.
-    unanswered: Option<usize>,
+    host_without_coordinator_messages: Option<usize>,
     /// The events, such as a failover, that have occurred at least once in this run.
     pub(super) reached: BTreeSet<CoveragePoint>,
     pub(super) history: History,
@@ -192,7 +192,7 @@ pub(super) struct World {
     clients: Vec<Client>,
     are_clients_on: bool,
     /// Hosts to which no client connects.
-    pub(super) avoided: BTreeSet<usize>,
+    pub(super) hosts_without_clients: BTreeSet<usize>,
     checks: InvariantState,
     trace: Xxh3,
 }
@@ -208,7 +208,7 @@ impl World {
             faults: Faults::default(),
             operator: RuleChangeLog::default(),
             ledger: CanaryKeys::default(),
-            unanswered: None,
+            host_without_coordinator_messages: None,
             reached: BTreeSet::new(),
             history: History::default(),
             look_aside: LookAside::default(),
@@ -224,7 +224,7 @@ impl World {
             host_by_node: BTreeMap::new(),
             clients: Vec::new(),
             are_clients_on: true,
-            avoided: BTreeSet::new(),
+            hosts_without_clients: BTreeSet::new(),
             checks: InvariantState::default(),
             trace: Xxh3::new(),
         }
@@ -348,7 +348,7 @@ impl World {
             self.change_catalog();
         }
         self.probe_and_outdate_canary_keys();
-        self.check_step();
+        self.check_step_invariants();
     }
 
     fn deliver_to_inbox(&mut self, event: Event) {
@@ -418,7 +418,7 @@ impl World {
     /// Connects idle clients that have no node, or whose node is leaving, to other nodes.
     fn reconnect_idle_clients(&mut self) {
         let is_good = |host: &usize| {
-            let node = self.hosts[*host].node.as_ref().filter(|_| !self.avoided.contains(host));
+            let node = self.hosts[*host].node.as_ref().filter(|_| !self.hosts_without_clients.contains(host));
             node.is_some_and(|node| node.is_joined && !node.is_leaving && node.node.cluster.routing.is_clustered())
         };
         let good: Vec<usize> = (0..self.hosts.len()).filter(is_good).collect();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use rondache_protocol::bus::hello::VERSIONS;
 
 use super::{CoveragePoint, World};
-use crate::simulation::scenarios::SETTLE_MS;
+use crate::simulation::scenarios::SETTLE_TIMEOUT_MS;
 
 const OLD_PROGRAM_VERSIONS: (u16, u16) = VERSIONS;
 const NEW_PROGRAM_VERSIONS: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
@@ -26,7 +26,9 @@ impl World {
         self.hosts[host].node.iter().for_each(|node| drop(node.run_in_new_session("CONFIG SET upgrade-delay 1s")));
         self.run(500);
         fault(self);
-        self.run_while(SETTLE_MS, |world| world.cluster_versions().any(|version| version != NEW_PROGRAM_VERSIONS.1));
+        self.run_while(SETTLE_TIMEOUT_MS, |world| {
+            world.cluster_versions().any(|version| version != NEW_PROGRAM_VERSIONS.1)
+        });
         if self.cluster_versions().any(|version| version != NEW_PROGRAM_VERSIONS.1) {
             self.fail("the version has not risen");
         }
@@ -39,7 +41,7 @@ impl World {
         self.end_node_process(host);
         self.options.versions = NEW_PROGRAM_VERSIONS;
         self.restart(host);
-        self.settle(SETTLE_MS);
+        self.settle(SETTLE_TIMEOUT_MS);
     }
 
     fn cluster_versions(&self) -> impl Iterator<Item = u16> {
@@ -50,7 +52,7 @@ impl World {
         self.options.versions = program;
         for host in 0..self.hosts.len() {
             self.restart_with_program(host, program);
-            self.settle(SETTLE_MS);
+            self.settle(SETTLE_TIMEOUT_MS);
             if self.random.u8(..4) == 0 {
                 fault(self);
             }
@@ -64,7 +66,7 @@ impl World {
         }
         if self.active_hosts().len() > 3 && self.random.bool() {
             self.terminate_if_enough_remain(host);
-            self.run_while(SETTLE_MS, |world| world.hosts[host].node.is_some());
+            self.run_while(SETTLE_TIMEOUT_MS, |world| world.hosts[host].node.is_some());
         } else {
             self.kill(host);
         }

@@ -23,7 +23,7 @@ const TWO_WRITERS_MAX_MS: u64 = 3_500;
 /// How long a node may keep a slot's data if the slot table does not list the node for that slot.
 const LEFTOVER_DATA_MAX_MS: u64 = 2_000;
 /// How often the slot tables are checked.
-const TABLE_CHECK_MS: u64 = 50;
+const SLOT_TABLE_CHECK_INTERVAL_MS: u64 = 50;
 
 /// The state of the checks.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(super) struct InvariantState {
     /// The failovers that were recorded: slot, epoch and new owner.
     taken: BTreeSet<(u16, u64, Identity)>,
     /// The slots that no node serves at the moment, and since when.
-    idle_since_ms: BTreeMap<u16, u64>,
+    unserved_since_ms: BTreeMap<u16, u64>,
     /// When each slot was last undisputed. A slot is disputed while two nodes serve it that both have a quorum and see
     /// each other.
     last_undisputed_ms: BTreeMap<u16, u64>,
@@ -42,7 +42,7 @@ pub(super) struct InvariantState {
 }
 
 impl World {
-    pub(super) fn check_step(&mut self) {
+    pub(super) fn check_step_invariants(&mut self) {
         self.note_failovers();
         // Tolerate UNKNOWN from a node that was frozen: if it lost the slot, it cannot know its writes' outcome.
         let was_frozen = |error: &SeenError| {
@@ -55,7 +55,7 @@ impl World {
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
-        if self.now_ms.is_multiple_of(TABLE_CHECK_MS) {
+        if self.now_ms.is_multiple_of(SLOT_TABLE_CHECK_INTERVAL_MS) {
             self.check_one_owner_per_epoch();
             self.record_coverage();
         }
@@ -165,8 +165,9 @@ impl World {
         let sees_rival = |node: &&SimNode| {
             nodes.iter().any(|rival| rival.identity != node.identity && node.view.is_alive(&rival.identity))
         };
-        let is_connected =
-            |node: &&SimNode| node.view.has_quorum() && self.unanswered != Some(self.host_by_node[&node.identity]);
+        let is_connected = |node: &&SimNode| {
+            node.view.has_quorum() && self.host_without_coordinator_messages != Some(self.host_by_node[&node.identity])
+        };
         let rivals = nodes.iter().copied().filter(sees_rival).filter(is_connected).count();
         let executors: Vec<Identity> = nodes.iter().map(|node| node.identity).collect();
         executors.iter().for_each(|node| self.faults.record_slot_served_by(slot, *node, self.now_ms));
@@ -179,10 +180,10 @@ impl World {
             self.fail(&format!("slot {slot} is executed by {executors:?}"));
         }
         if !executors.is_empty() || !self.is_strict {
-            self.checks.idle_since_ms.remove(&slot);
+            self.checks.unserved_since_ms.remove(&slot);
             return;
         }
-        let since_ms = *self.checks.idle_since_ms.entry(slot).or_insert(self.now_ms);
+        let since_ms = *self.checks.unserved_since_ms.entry(slot).or_insert(self.now_ms);
         if self.now_ms - since_ms > SLOT_UNSERVED_MAX_MS {
             let rows: Vec<_> = self.nodes().map(|(host, node)| (host, node.coordinator().table().row(slot))).collect();
             self.fail(&format!("nobody executes slot {slot} since {since_ms} ms: {rows:?}"));

@@ -75,7 +75,7 @@ pub trait DefragHints {
     /// Whether moving the block helps to free its page.
     fn is_sparse(&self, block: *const u8) -> bool;
     /// Makes the calling thread allocate from the arena that holds `block`, so that new blocks fill that arena's gaps.
-    fn allocate_beside(&self, block: *const u8);
+    fn use_arena_of(&self, block: *const u8);
 }
 
 /// A fallback for allocators without page statistics. It never asks to move a block.
@@ -86,7 +86,7 @@ impl DefragHints for NoDefragHints {
         false
     }
 
-    fn allocate_beside(&self, _: *const u8) {}
+    fn use_arena_of(&self, _: *const u8) {}
 }
 
 /// The strings to compress.
@@ -377,7 +377,7 @@ impl<'s> Compactor<'s> {
         let old = table.entry(place);
         compression_candidate(old, &mut [0; TRAILER_LEN]).filter(|string| string.equals(plain))?;
         let len_max = (plain.len() * COMPRESSED_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
-        self.pages.allocate_beside(old.address());
+        self.pages.use_arena_of(old.address());
         let new = match copied.encoded.as_ref().filter(|(_, form)| form.len() <= len_max) {
             Some((dictionary, form)) => {
                 EntryBox::compressed(old, Compressed { dictionary, form: &batch.encoded[form.clone()] })
@@ -397,7 +397,7 @@ impl<'s> Compactor<'s> {
         let must_move = |block, len: usize| {
             let is_sparse = self.pages.is_sparse(block);
             if is_sparse {
-                self.pages.allocate_beside(block);
+                self.pages.use_arena_of(block);
                 (work.moved, work.moved_bytes) = (work.moved + 1, work.moved_bytes + len as u64);
             }
             is_sparse
@@ -415,7 +415,7 @@ impl<'s> Compactor<'s> {
                 && table.hash(entry.key()) == read.hash
                 && string.len() as u64 <= len_max
             {
-                self.pages.allocate_beside(entry.address());
+                self.pages.use_arena_of(entry.address());
                 new = Some((EntryBox::uncompressed(entry), string.len()));
             }
         });

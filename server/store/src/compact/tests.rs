@@ -236,7 +236,7 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
             true
         }
 
-        fn allocate_beside(&self, _: *const u8) {
+        fn use_arena_of(&self, _: *const u8) {
             self.0.set(self.0.get() + 1);
         }
     }

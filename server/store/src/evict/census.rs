@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The per-shard counts of evictable keys (the census) are reused for this long.
-const AGE_MAX_MS: u64 = 100;
+const CENSUS_AGE_MAX_MS: u64 = 100;
 /// The cached counts of evictable keys (the census) are renewed once a quarter of those keys may have been evicted. A
 /// census of few keys may still be used this many times.
 const USES_BEFORE_RECOUNT_MIN: usize = 32;
@@ -82,7 +82,7 @@ pub(super) struct CachedCensus {
 
 impl CachedCensus {
     fn is_valid(&self, now_ms: u64) -> bool {
-        self.uses_left > 0 && self.taken_ms.abs_diff(now_ms) <= AGE_MAX_MS
+        self.uses_left > 0 && self.taken_ms.abs_diff(now_ms) <= CENSUS_AGE_MAX_MS
     }
 }
 

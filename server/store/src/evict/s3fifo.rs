@@ -16,7 +16,7 @@ use crate::{
 
 /// After this many entries of the main queue, the clock hand stops searching for frequency zero and evicts the least
 /// used entry of its current step.
-const WALK_LEN_MAX: usize = 128;
+const SPARED_KEYS_MAX: usize = 128;
 /// The largest number of records of the small queue that one call examines.
 const SMALL_QUEUE_POPS_MAX: usize = 4096;
 /// The maximum number of steps that a clock hand takes without a victim, before eviction picks a new random shard.
@@ -26,7 +26,7 @@ const LARGE_SHARD_FACTOR: usize = 64;
 
 /// Whether the shard is so large that it is swept separately. The clock hand that many shards share would otherwise
 /// stay in it for long, and evict from no other shard meanwhile.
-fn is_large(census: &Census, shard: usize) -> bool {
+fn needs_own_clock_hand(census: &Census, shard: usize) -> bool {
     census.candidates_in_shard(shard) > LARGE_SHARD_FACTOR * census.candidate_count().div_ceil(SHARDS)
 }
 
@@ -36,24 +36,24 @@ impl Keyspace<'_> {
         self.release();
         let evictor = &self.store().evictor;
         let is_small_due = || evictor.small_queue_len() * 100 > SMALL_QUEUE_PERCENT * evictor.entries();
-        self.evict_small_while(is_small_due, candidates, rng)
-            || self.evict_main(candidates, rng)
-            || self.evict_small_while(|| evictor.small_queue_len() > 0, candidates, rng)
+        self.evict_from_small_queue_while(is_small_due, candidates, rng)
+            || self.evict_from_main_queue(candidates, rng)
+            || self.evict_from_small_queue_while(|| evictor.small_queue_len() > 0, candidates, rng)
             || self.evict_any(candidates, rng)
     }
 
-    fn evict_small_while(
+    fn evict_from_small_queue_while(
         &mut self,
         holds: impl Fn() -> bool,
         candidates: Candidates<'_>,
         rng: &mut fastrand::Rng,
     ) -> bool {
-        (0..SMALL_QUEUE_POPS_MAX).take_while(|_| holds()).any(|_| self.evict_small(candidates, rng))
+        (0..SMALL_QUEUE_POPS_MAX).take_while(|_| holds()).any(|_| self.evict_from_small_queue(candidates, rng))
     }
 
     /// Takes the oldest key from a small queue. Moves it to the main queue if it was used or may not be evicted, and
     /// otherwise evicts it. Returns whether a key was evicted.
-    fn evict_small(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
+    fn evict_from_small_queue(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let evictor = &self.store().evictor;
         let Some(record) = evictor.pop_small_queue(evictor.fuller_of_two_random_domains(rng.u64(..))) else {
             return false;
@@ -81,11 +81,11 @@ impl Keyspace<'_> {
 
     /// Evicts from the main queue: draws a random candidate's shard and advances its clock hand, until a key is
     /// evicted.
-    fn evict_main(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
+    fn evict_from_main_queue(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         let census = self.eviction_census(candidates);
         let mut seen = 0;
         (0..RANDOM_SHARD_ATTEMPTS_MAX).map_while(|_| census.weighted_random_shard(rng)).any(|shard| {
-            if !is_large(&census, shard) {
+            if !needs_own_clock_hand(&census, shard) {
                 return self.move_domain_hand(shard % LOCK_DOMAINS, &census, candidates, &mut seen);
             }
             self.hold_shard(shard);
@@ -104,7 +104,7 @@ impl Keyspace<'_> {
     ) -> bool {
         let hand = &self.store().evictor.domains[domain].hand;
         let shard_at = |position: usize| (position * LOCK_DOMAINS + domain) % SHARDS;
-        let is_visited = |shard: usize| census.candidates_in_shard(shard) > 0 && !is_large(census, shard);
+        let is_visited = |shard: usize| census.candidates_in_shard(shard) > 0 && !needs_own_clock_hand(census, shard);
         (0..CLOCK_HAND_STEPS_MAX).any(|_| {
             let from = hand.load(Relaxed);
             let Some(at) = (from..from + SHARDS / LOCK_DOMAINS).find(|&at| is_visited(shard_at(at))) else {
@@ -169,7 +169,7 @@ fn age_until_victim(content: &Db, places: impl Iterator<Item = Location>, seen: 
             least = Some((frequency, place));
         }
         *seen += 1;
-        if *seen >= WALK_LEN_MAX {
+        if *seen >= SPARED_KEYS_MAX {
             return least.map(|(_, place)| place);
         }
     }

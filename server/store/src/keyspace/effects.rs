@@ -276,9 +276,9 @@ impl<'s> Keyspace<'s> {
 
     /// Whether the slot's shard is locked, and one of its replicas has no memory for further writes.
     #[must_use]
-    pub fn has_full_replica(&self, slot: u16) -> bool {
+    pub fn has_replica_out_of_memory(&self, slot: u16) -> bool {
         let shard = usize::from(slot) % SHARDS;
-        self.holds(shard) && self.shard(shard).has_full_replica(slot)
+        self.holds(shard) && self.shard(shard).has_replica_out_of_memory(slot)
     }
 
     /// Looks up whether a retried remote write, first sent `age_ms` ago, has already run. The slot's shard must be

@@ -414,7 +414,7 @@ impl<'s> Keyspace<'s> {
         let is_lock = writer == WriterKind::Adding && !self.may_be_loading(key) && !self.is_being_replaced(key);
         let fill =
             self.load_record_or_insert(key, rule).map(|load| load.record_set(is_same, times, now)).unwrap_or_default();
-        self.end_fill(rule, fill);
+        self.end_successful_load(rule, fill);
         if writer == WriterKind::Script || is_lock {
             return Some(ShieldedTtl { ttl, marks: Marks::NEVER_DUE });
         }
@@ -423,7 +423,7 @@ impl<'s> Keyspace<'s> {
         Some(self.shielded_ttl(rule, key, ttl, doubt_ms))
     }
 
-    fn end_fill(&mut self, rule: &'s Rule, fill: FillOutcome) {
+    fn end_successful_load(&mut self, rule: &'s Rule, fill: FillOutcome) {
         if let Some(load_ms) = fill.load_ms {
             rule.tally.record_load_time(load_ms, self.wrapping_now());
         }
@@ -458,7 +458,7 @@ impl<'s> Keyspace<'s> {
             .load_record_mut(key)
             .map(|load| load.record_hash_write(rule.effective_times(), now))
             .unwrap_or_default();
-        self.end_fill(rule, fill);
+        self.end_successful_load(rule, fill);
         let doubt_ms = fill.doubt_ms.max(self.untracked_change_doubt_ms(rule, key, now));
         if doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
             return;
@@ -590,7 +590,7 @@ impl<'s> Keyspace<'s> {
             self.release_lease(key, token, None);
             return None;
         };
-        self.end_fill(rule, fill);
+        self.end_successful_load(rule, fill);
         Some(self.shielded_ttl(
             rule,
             key,

@@ -401,7 +401,7 @@ impl Shard {
     }
 
     /// Whether a replica of the slot has no memory for further writes.
-    pub(crate) fn has_full_replica(&self, slot: u16) -> bool {
+    pub(crate) fn has_replica_out_of_memory(&self, slot: u16) -> bool {
         let mut links = self.slots.iter().flat_map(|slots| &slots.states[slot_index_in_shard(slot)].replicas);
         links.any(|link| link.outgoing.is_replica_full())
     }

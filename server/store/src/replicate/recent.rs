@@ -97,13 +97,13 @@ impl RecentWrites {
         });
         match self.puts_until_sweep.checked_sub(1) {
             Some(left) => self.puts_until_sweep = left,
-            None => self.drop_settled(),
+            None => self.drop_writes_past_retry(),
         }
     }
 
     /// Removes the writes that will not be retried, because their sender's latest write id shows that no client waits
     /// for them any more.
-    fn drop_settled(&mut self) {
+    fn drop_writes_past_retry(&mut self) {
         let place_of = |latest: &[WriteId], id: WriteId| latest.binary_search_by_key(&id.origin, |id| id.origin);
         let mut latest = Vec::new();
         for write in self.writes.iter().rev() {

@@ -126,7 +126,7 @@ struct SampledKeyRecord {
     /// Whether the key was used since the search for a free record last came by.
     is_recent: bool,
     /// The number of scans of the real cache since the key was last seen there.
-    missed_censuses: u8,
+    scans_since_seen: u8,
 }
 
 #[derive(Debug)]
@@ -352,7 +352,7 @@ impl Miniatures {
     /// Records that the real cache holds the key. If that was not known, simulates a write of the key.
     #[inline]
     pub(super) fn mark_stored(&mut self, at: usize, found: impl FnOnce() -> SizeAndDeadline, now_ms: u64) {
-        self.records[at].missed_censuses = 0;
+        self.records[at].scans_since_seen = 0;
         if !self.records[at].is_stored {
             self.simulate_write(at, found(), false, now_ms);
         }
@@ -379,7 +379,7 @@ impl Miniatures {
             (record.ttl_ms, record.deadline_ms) = (ttl_ms, deadline_ms);
             miniature_indexes(reached & record.present).for_each(|size| record.times[size] = ends_ms);
         }
-        (record.is_recent, record.missed_censuses) = (true, 0);
+        (record.is_recent, record.scans_since_seen) = (true, 0);
         let (present, unqueued) = (record.present, record.promoted & !record.in_main);
         self.touch(at, if touch { reached } else { 0 });
         miniature_indexes(unqueued & LIMITED_MINIATURES).for_each(|size| self.promote(at, size));
@@ -416,11 +416,11 @@ impl Miniatures {
 
     /// Call after a scan of the real cache. Forgets the keys that two scans in a row have not found, such as those of
     /// moved slots. One scan is not enough, because a key may be written just after the scan has passed it.
-    pub(super) fn end_census(&mut self) {
+    pub(super) fn end_key_scan(&mut self) {
         for at in 0..self.records.len() {
             let record = &mut self.records[at];
-            record.missed_censuses = record.missed_censuses.saturating_add(1);
-            if record.is_stored && record.missed_censuses > 2 {
+            record.scans_since_seen = record.scans_since_seen.saturating_add(1);
+            if record.is_stored && record.scans_since_seen > 2 {
                 self.free_record(at);
             }
         }

@@ -64,7 +64,7 @@ const GROWTH_PAUSE_MS: u64 = 60_000;
 const TARGET_SAMPLED_READS_PER_TICK: u32 = 16;
 
 /// The samples may use `maxmemory` divided by this.
-const MAXMEMORY_DIVISOR: u64 = 100;
+const MAXMEMORY_TO_SAMPLE_BYTES_RATIO: u64 = 100;
 /// The memory for families and hot keys, which does not depend on the number of sampled keys.
 const FIXED_OVERHEAD_BYTES: u64 = 48 * 1024;
 const BYTES_PER_SAMPLED_KEY: u64 = 96;
@@ -74,7 +74,7 @@ const KEYS_MAX: u64 = 16 * 1024;
 
 /// The scan for sampled keys reads at most this many buckets before it releases the shard's lock.
 const BUCKETS_PER_LOCK: usize = 32;
-const CENSUS_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
+const KEY_SCAN_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// A node's samples.
 #[derive(Debug)]
@@ -147,7 +147,8 @@ impl Sampler {
         let (events, reads) = (std::mem::take(&mut state.events), std::mem::take(&mut state.reads));
         let keys_max = match conditions.limit_bytes {
             0 => KEYS_MAX,
-            bytes => ((bytes / MAXMEMORY_DIVISOR).saturating_sub(FIXED_OVERHEAD_BYTES) / BYTES_PER_SAMPLED_KEY)
+            bytes => ((bytes / MAXMEMORY_TO_SAMPLE_BYTES_RATIO).saturating_sub(FIXED_OVERHEAD_BYTES)
+                / BYTES_PER_SAMPLED_KEY)
                 .clamp(KEYS_MIN, KEYS_MAX),
         };
         state.miniatures.set_records_max(keys_max as usize);
@@ -388,19 +389,19 @@ impl Store {
         for shard in 0..SHARDS {
             let mut next = (0, 0);
             loop {
-                let Some(locked) = self.lock_for(shard, CENSUS_LOCK_TIMEOUT) else { return };
-                match self.census_step(&locked, next, now_ms) {
+                let Some(locked) = self.lock_for(shard, KEY_SCAN_LOCK_TIMEOUT) else { return };
+                match self.scan_sampled_keys_step(&locked, next, now_ms) {
                     Some(rest) => next = rest,
                     None => break,
                 }
             }
         }
-        self.sampler.state.lock().miniatures.end_census();
+        self.sampler.state.lock().miniatures.end_key_scan();
     }
 
     /// Scans a few buckets of database `from`, starting at `position`, and records their sampled keys as stored.
     /// Returns the database and position at which to continue, or `None` if the shard is done.
-    fn census_step(
+    fn scan_sampled_keys_step(
         &self,
         shard: &crate::shard::Shard,
         (from, mut position): (usize, u32),

@@ -132,7 +132,7 @@ fn sample_stays_within_its_share_of_the_memory() {
         cache.get_or_load(&name, None);
     }
     let bytes = cache.store.sampler.state.lock().miniatures.memory_usage() as u64;
-    assert!(bytes + FIXED_OVERHEAD_BYTES <= LIMIT_BYTES / MAXMEMORY_DIVISOR, "{bytes}");
+    assert!(bytes + FIXED_OVERHEAD_BYTES <= LIMIT_BYTES / MAXMEMORY_TO_SAMPLE_BYTES_RATIO, "{bytes}");
     let family = cache.family("key:");
     assert!((17_000..23_000).contains(&family.keys) && family.keys_without_ttl == family.keys, "{family:?}");
     assert!((80_000..120_000).contains(&(family.hits + family.misses)), "{family:?}");

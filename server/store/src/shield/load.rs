@@ -127,7 +127,7 @@ pub struct LoadRecord {
     /// Otherwise 0.
     fruitless_ms: u16,
     /// When the lease holder's own repeated read stops waiting, in ms after `leased_at`. 0: it has not waited.
-    probe_ends_ms: u16,
+    holder_wait_ends_ms: u16,
     /// The number of the last INVALIDATE that this state has taken into account.
     pub(super) invalidation: u16,
     marks: LoadFlags,
@@ -332,10 +332,10 @@ impl LoadRecord {
         if self.marks.contains(LoadFlags::CONTENDED) {
             return self.leased_at.left_ms(times.wait_ms, now);
         }
-        if self.probe_ends_ms == 0 {
-            self.probe_ends_ms = saturate_to_u16(now.since_ms(self.leased_at) + LONE_HOLDER_WAIT_MS);
+        if self.holder_wait_ends_ms == 0 {
+            self.holder_wait_ends_ms = saturate_to_u16(now.since_ms(self.leased_at) + LONE_HOLDER_WAIT_MS);
         }
-        self.leased_at.left_ms(times.wait_ms.min(self.probe_ends_ms.into()), now)
+        self.leased_at.left_ms(times.wait_ms.min(self.holder_wait_ends_ms.into()), now)
     }
 
     fn give_lease(&mut self, reader: Reader, lease_ms: u32, now: WrappingTime) {
@@ -347,7 +347,7 @@ impl LoadRecord {
         self.marks.set(LoadFlags::TOKEN, reader.has_token);
         // Give each lease a distinct timestamp, so that its token differs from the previous one.
         self.leased_at = if now.is_after(self.leased_at) { now } else { self.leased_at.after_ms(1) };
-        (self.holder, self.probe_ends_ms) = (reader.id, 0);
+        (self.holder, self.holder_wait_ends_ms) = (reader.id, 0);
         if !reader.has_token {
             self.note_nil_reply(now, now);
         }

@@ -82,7 +82,7 @@ pub struct LoadRecords {
     /// be running.
     untracked_at: Option<WrappingTime>,
     /// When keys without a record may last have changed. Only rules with a `LAG` need that.
-    unlisted_change: Option<WrappingTime>,
+    untracked_change_at: Option<WrappingTime>,
     wide: Option<EnlargedShards>,
 }
 
@@ -118,7 +118,7 @@ impl LoadRecords {
         match self.by_key.entry(name) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(_) if is_full => {
-                (self.untracked_at, self.unlisted_change) = (Some(now), Some(now));
+                (self.untracked_at, self.untracked_change_at) = (Some(now), Some(now));
                 None
             }
             Entry::Vacant(place) => Some(place.insert(new())),
@@ -142,14 +142,14 @@ impl LoadRecords {
     /// last change of keys that have no load record. 0 without a `LAG`.
     #[must_use]
     pub fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
-        let change = self.unlisted_change.filter(|_| times.lag_ms > 0);
+        let change = self.untracked_change_at.filter(|_| times.lag_ms > 0);
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))
     }
 
     /// Records that another node has served some of the shard's keys, so this node may have missed loads and writes.
     /// Invalidates all tokens.
     pub fn note_untracked_activity(&mut self, now: WrappingTime) {
-        (self.untracked_at, self.unlisted_change) = (Some(now), Some(now));
+        (self.untracked_at, self.untracked_change_at) = (Some(now), Some(now));
         self.by_key.values_mut().for_each(LoadRecord::invalidate_tokens);
     }
 
@@ -157,7 +157,7 @@ impl LoadRecords {
     pub fn note_flush(&mut self, now: WrappingTime) {
         let times = RuleTimes { lease_ms: self.lease_ms, ..RuleTimes::default() };
         self.by_key.values_mut().for_each(|load| load.note_change(times, now));
-        self.unlisted_change = Some(now);
+        self.untracked_change_at = Some(now);
     }
 
     /// Runs [`LoadRecords::clean`] unless it ran within the last `LEASE`. Returns `true` only if it ran and left no
@@ -185,7 +185,7 @@ impl LoadRecords {
             // Drop the record and remember only that some key changed. Otherwise a mass deletion would leave no room
             // for leases until its `LAG` is over.
             left_ms if is_full && left_ms > DELETE_TO_COMMIT_GRACE_MS => {
-                self.unlisted_change = Some(now);
+                self.untracked_change_at = Some(now);
                 false
             }
             _ => true,
@@ -196,9 +196,9 @@ impl LoadRecords {
         self.clean_at = (2 * self.by_key.len()).min(self.records_max());
         self.cleaned_at = now;
         self.untracked_at = self.untracked_at.filter(|untracked_at| untracked_at.is_within(LEASE_MS_MAX, now));
-        self.unlisted_change = self.unlisted_change.filter(|at| at.is_within(LAG_MS_MAX + LEASE_MS_MAX, now));
+        self.untracked_change_at = self.untracked_change_at.filter(|at| at.is_within(LAG_MS_MAX + LEASE_MS_MAX, now));
         self.by_key.shrink_to(self.clean_at);
-        self.by_key.is_empty() && self.unlisted_change.is_none()
+        self.by_key.is_empty() && self.untracked_change_at.is_none()
     }
 }
 

@@ -236,7 +236,7 @@ impl BucketArray {
         /// Growth stops at this much capacity per entry, because keys with equal hashes stay crowded at any size.
         const ROOM_PER_ENTRY_MAX: usize = 4096;
         let home = &self.buckets[home_bucket_index(hash, self.buckets.len())];
-        if home.is_crowded() && self.len_max < self.len * ROOM_PER_ENTRY_MAX {
+        if home.is_overflow_saturated() && self.len_max < self.len * ROOM_PER_ENTRY_MAX {
             self.resize(SizeClass(self.size.0 + 1));
         }
     }
@@ -282,9 +282,9 @@ impl BucketArray {
     fn has_dense_end(&self) -> bool {
         const END_BUCKETS: usize = 64;
         /// The first or last buckets may hold this many extra entries by chance, however low the average is.
-        const CHANCE_ENTRIES: usize = 20;
+        const TOLERATED_EXTRA_ENTRIES: usize = 20;
         // Tolerate a quarter more entries than the average, because a shrunken array has that much spare room.
-        let len_max = self.len * END_BUCKETS / self.buckets.len() * 5 / 4 + CHANCE_ENTRIES;
+        let len_max = self.len * END_BUCKETS / self.buckets.len() * 5 / 4 + TOLERATED_EXTRA_ENTRIES;
         let mut ends = self.buckets.rchunks(END_BUCKETS).take(1).chain(self.buckets.chunks(END_BUCKETS).take(1));
         ends.any(|end| end.iter().map(|bucket| bucket.occupied().count()).sum::<usize>() > len_max)
     }

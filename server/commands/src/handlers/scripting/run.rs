@@ -77,7 +77,7 @@ enum StopReason {
     /// The node shuts down.
     Shutdown,
     /// The script has used an undeclared key, and must start again with all shards locked.
-    Widen,
+    RestartWithAllShards,
     /// Another script has held a needed shard for too long.
     Busy,
 }
@@ -194,7 +194,7 @@ fn get_or_compile(ctx: &Ctx<'_, '_>, engine: &Engine, text: &[u8]) -> Result<Arc
     if let Some(script) = engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)) {
         return Ok(script);
     }
-    texts.shrink_evaluated_to(super::code_bytes_max(ctx) / 2);
+    texts.shrink_eval_scripts_to(super::code_bytes_max(ctx) / 2);
     compile_and_add(engine, texts, text, false)
 }
 
@@ -365,7 +365,7 @@ fn run_script(
     let was_transaction = run.ctx.ks.begin_effect_group();
     let work = || engine.run(callee.kind, function, args, numkeys);
     let mut outcome = with_host_installed(&mut run, work);
-    if run.stop == Some(StopReason::Widen) {
+    if run.stop == Some(StopReason::RestartWithAllShards) {
         run.stop = lock_all_shards(run.ctx).is_err().then_some(StopReason::Busy);
         (run.has_called, run.resp) = (false, RespVersion::V2);
         restore_selected_db(run.ctx, db);
@@ -468,7 +468,7 @@ impl ScriptRun<'_, '_, '_> {
             StopReason::Killed => self.kind.killed_message(),
             StopReason::Shutdown => "ERR the script was ended: the node shuts down",
             StopReason::Busy => return self.ctx.node.scripts.busy.shard_busy_error().to_string().into_bytes(),
-            StopReason::Widen => "ERR the script used other keys each time that it ran",
+            StopReason::RestartWithAllShards => "ERR the script used other keys each time that it ran",
         };
         format!("{text} script: {}", (self.name)()).into_bytes()
     }
@@ -519,8 +519,10 @@ impl ScriptRun<'_, '_, '_> {
         if self.reads_only && writes {
             return refused("ERR Write commands are not allowed from read-only scripts.");
         }
-        let is_full =
-            || self.ctx.node.memory.is_exhausted() || self.slot.is_some_and(|slot| self.ctx.ks.has_full_replica(slot));
+        let is_full = || {
+            self.ctx.node.memory.is_exhausted()
+                || self.slot.is_some_and(|slot| self.ctx.ks.has_replica_out_of_memory(slot))
+        };
         if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
             return Err((Some(counted), CommandError::OutOfMemory));
         }
@@ -537,7 +539,7 @@ impl ScriptRun<'_, '_, '_> {
         self.ctx.node.check_transaction_memory(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
         let hashed = self.lock_command_keys(spec, named, args).map_err(|error| (Some(counted), error))?;
         if named.flags.contains(Flags::AUDITED) {
-            crate::handlers::acl::add_to_audit(self.ctx.node, self.ctx.session, index, args);
+            crate::handlers::acl::write_to_audit_log(self.ctx.node, self.ctx.session, index, args);
         }
         self.has_called = true;
         if writes && !self.has_written {
@@ -638,7 +640,7 @@ impl ScriptRun<'_, '_, '_> {
             return lock_all_shards(self.ctx).inspect_err(|_| self.stop = Some(StopReason::Busy));
         }
         if !self.has_written {
-            self.stop = Some(StopReason::Widen);
+            self.stop = Some(StopReason::RestartWithAllShards);
             return Err(refused_call_error("ERR the script begins again"));
         }
         let deadline = Instant::now() + UNDECLARED_SHARD_WAIT;
@@ -669,7 +671,7 @@ impl ScriptRun<'_, '_, '_> {
 }
 
 /// How often a script that runs for too long lets the other clients of its thread be served.
-const SERVE_INTERVAL: Duration = Duration::from_millis(10);
+const SERVE_OTHER_CLIENTS_INTERVAL: Duration = Duration::from_millis(10);
 
 const CROSS_SLOT_ERROR: &str = "CROSSSLOT A script in a cluster can only use keys of the slot that its declared keys are in. Give them a common \
                           hash tag, such as {user:1}, or use a whole database (by default 8 to 15)";
@@ -724,7 +726,7 @@ impl Host for ScriptRun<'_, '_, '_> {
             self.stop = Some(StopReason::Killed);
             return ScriptControl::Stop;
         }
-        if ran > self.served_at + SERVE_INTERVAL {
+        if ran > self.served_at + SERVE_OTHER_CLIENTS_INTERVAL {
             if !(is_overdue && self.has_written) {
                 node.progress.note_killable_script();
             }

@@ -16,7 +16,7 @@ use rondache_store::{
 use crate::handlers::{
     ctx::Ctx,
     expire_args::{ExpireForm, Expiry},
-    string::protected::{note_verdict, reply_value_and_get_deadline, store_with_shield_ttl},
+    string::protected::{note_shield_verdict, reply_value_and_get_deadline, store_with_shield_ttl},
 };
 
 /// The longest time for which `RELEASE … ABSENT` remembers that the origin has no value (ms). It is capped because
@@ -70,7 +70,7 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let verdict =
         if ctx.waiting.is_in_transaction_or_script() { None } else { ctx.ks.fetch(&key, ctx.reading_client(), fetch) };
-    note_verdict(ctx, &key, verdict);
+    note_shield_verdict(ctx, &key, verdict);
     let (token, missing_ms) = match verdict {
         Some(ReadVerdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
         Some(ReadVerdict::Absent(ms)) => (None, ms),

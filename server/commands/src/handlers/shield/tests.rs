@@ -388,7 +388,7 @@ fn read_of_a_missing_field_may_begin_a_load() {
 
 #[test]
 fn value_that_the_origin_has_lost_does_not_come_back() {
-    let mut harness = with_stale_value();
+    let mut harness = node_with_stale_value();
     let token = fetch_lease_token(&mut harness, "page:1");
     assert_eq!(harness.run(&format!("RELEASE page:1 {token} ABSENT 1")), ":1|");
     assert_eq!([harness.run("FETCH page:1"), harness.run("DBSIZE")], ["*3|$-1|$-1|:1000|", ":1|"]);
@@ -446,7 +446,7 @@ fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
 }
 
 /// A node whose key `page:1` has just passed its TTL, but is still served because of the rule's `STALE` option.
-fn with_stale_value() -> Harness {
+fn node_with_stale_value() -> Harness {
     let mut harness = node_with_shield_rule("STALE 5m");
     harness.run("SET page:1 old EX 5");
     harness.run("SET page:lock me NX EX 5");
@@ -456,7 +456,7 @@ fn with_stale_value() -> Harness {
 
 #[test]
 fn stale_value_serves_all_but_one_client_for_each_lease() {
-    let mut harness = with_stale_value();
+    let mut harness = node_with_stale_value();
     for _ in 0..100 {
         assert_eq!(run_as_new_client(&mut harness, "GET page:1"), NIL);
         assert_eq!(run_as_new_client(&mut harness, "MGET page:1"), "*1|$3|old|");
@@ -478,7 +478,7 @@ fn any_deletion_ends_a_stale_value() {
     for write in
         ["DEL page:1", "GETDEL page:1", "DELIFEQ page:1 old", "EXPIRE page:1 0", "INVALIDATE page:1", "RENAME page:1 x"]
     {
-        let mut harness = with_stale_value();
+        let mut harness = node_with_stale_value();
         run_to_completion(&mut harness, write);
         assert_eq!(
             [harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")],
@@ -490,7 +490,7 @@ fn any_deletion_ends_a_stale_value() {
 
 #[test]
 fn locks_and_values_in_doubt_are_never_stale() {
-    let mut harness = with_stale_value();
+    let mut harness = node_with_stale_value();
     ["GET page:2", "DEL page:2", "SET page:2 old EX 1"].iter().for_each(|line| drop(harness.run(line)));
     harness.now_ms += 4000;
     for line in ["GET page:2", "GET page:lock"] {
@@ -586,7 +586,7 @@ fn no_write_builds_on_a_stale_value() {
                   SET K v KEEPTTL|SET K v NX|SET K v XX|GETSET K v|EXPIRE K 9|PERSIST K|RENAME K b|COPY K b|MOVE K 1|\
                   BITOP NOT b K|LPUSH K a|EVAL return(redis.call('INCR',KEYS[1])) 1 K";
     for write in writes.split('|').map(|write| format!("{write} ").replace(" K ", " page:1 ")) {
-        let mut nodes = [with_stale_value(), Harness::without_ttl_jitter()];
+        let mut nodes = [node_with_stale_value(), Harness::without_ttl_jitter()];
         nodes[0].take_effects();
         for line in [write.trim(), "STRLEN page:1", "TTL page:1", "EXISTS b"] {
             let [seen, wanted] = nodes.each_mut().map(|node| run_to_completion(node, line));
@@ -599,7 +599,7 @@ fn no_write_builds_on_a_stale_value() {
 #[test]
 fn client_that_always_asks_first_loads_a_stale_key_after_one_lease() {
     for (question, yes) in [("EXISTS page:1", ":1|"), ("TTL page:1", ":0|")] {
-        let mut harness = with_stale_value();
+        let mut harness = node_with_stale_value();
         for _ in 0..=3 {
             assert_eq!([harness.run(question), harness.run("GET page:1")], [yes, "$3|old|"]);
             harness.now_ms += 1000;

@@ -98,20 +98,20 @@ struct AddOrTrimOptions {
 }
 
 impl AddOrTrimOptions {
-    /// Parses the options. `adds` is set for XADD, where an id follows them.
-    fn parse(args: &Args<'_>, adds: bool, limits: &EncodingLimits) -> Result<Self, CommandError> {
-        let (mut keep, mut only_nodes, mut limit) = (None, false, None);
+    /// Parses the options. `is_xadd` is set for XADD, where an id follows them.
+    fn parse(args: &Args<'_>, is_xadd: bool, limits: &EncodingLimits) -> Result<Self, CommandError> {
+        let (mut keep, mut whole_nodes_only, mut limit) = (None, false, None);
         let (mut needs_stream, mut id, mut at) = (false, RequestedId::Now, 2);
         while at < args.len() {
             let has_value = at + 1 < args.len();
-            if adds && args.get(at) == b"*" {
+            if is_xadd && args.get(at) == b"*" {
                 break;
             } else if has_value && (args.is(at, "maxlen") || args.is(at, "minid")) {
                 if keep.is_some() {
                     return Err(syntax_error("MAXLEN and MINID options at the same time are not compatible"));
                 }
                 let is_marked = at + 2 < args.len() && matches!(args.get(at + 1), b"=" | b"~");
-                only_nodes = is_marked && args.get(at + 1) == b"~";
+                whole_nodes_only = is_marked && args.get(at + 1) == b"~";
                 let value_at = at + 1 + usize::from(is_marked);
                 keep = Some(match args.is(at, "maxlen") {
                     true => Keep::Last(parse_non_negative(args, value_at, "MAXLEN")?),
@@ -121,9 +121,9 @@ impl AddOrTrimOptions {
             } else if has_value && args.is(at, "limit") {
                 at += 1;
                 limit = Some(parse_non_negative(args, at, "LIMIT")?);
-            } else if adds && args.is(at, "nomkstream") {
+            } else if is_xadd && args.is(at, "nomkstream") {
                 needs_stream = true;
-            } else if adds {
+            } else if is_xadd {
                 id = RequestedId::parse(args.get(at))?;
                 break;
             } else {
@@ -134,18 +134,18 @@ impl AddOrTrimOptions {
         if keep.is_none() && limit.is_some_and(|limit| limit > 0) {
             return Err(syntax_error("LIMIT cannot be used without specifying a trimming strategy"));
         }
-        if keep.is_none() && !adds {
+        if keep.is_none() && !is_xadd {
             return Err(syntax_error("XTRIM must be called with a trimming strategy"));
         }
-        if limit.is_some() && !only_nodes {
+        if limit.is_some() && !whole_nodes_only {
             return Err(syntax_error("LIMIT cannot be used without the special ~ option"));
         }
         let max = match limit {
-            None if only_nodes => default_trim_limit(limits),
+            None if whole_nodes_only => default_trim_limit(limits),
             None | Some(0) => usize::MAX,
             Some(limit) => limit,
         };
-        let trim = keep.map(|keep| Trim { keep, only_nodes, max });
+        let trim = keep.map(|keep| Trim { keep, whole_nodes_only, max });
         Ok(Self { trim, needs_stream, id, id_at: at })
     }
 }

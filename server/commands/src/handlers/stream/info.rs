@@ -79,7 +79,7 @@ fn begin_field<'r, 'w>(reply: &'r mut ReplyWriter<'w>, name: &str) -> &'r mut Re
     reply
 }
 
-fn id_field(reply: &mut ReplyWriter<'_>, name: &str, id: Id) {
+fn write_id_field(reply: &mut ReplyWriter<'_>, name: &str, id: Id) {
     begin_field(reply, name).bulk(id.text().as_bytes());
 }
 
@@ -94,7 +94,7 @@ fn describe_consumer(reply: &mut ReplyWriter<'_>, consumer: &Consumer, now_ms: u
 
 /// Writes the three fields that show how far a group has read.
 fn describe_group_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log) {
-    id_field(reply, "last-delivered-id", group.last_id);
+    write_id_field(reply, "last-delivered-id", group.last_id);
     for (name, count) in [("entries-read", group.entries_read.map(|read| read as i64)), ("lag", group.lag(log))] {
         match count {
             Some(count) => begin_field(reply, name).integer(count),
@@ -109,10 +109,10 @@ fn write_common_stream_fields(reply: &mut ReplyWriter<'_>, log: &Log) {
     // There is no radix tree here. Report the number of entry blocks, which correspond to its keys in Redis.
     begin_field(reply, "radix-tree-keys").count(log.nodes().len());
     begin_field(reply, "radix-tree-nodes").count(log.nodes().len() + 1);
-    id_field(reply, "last-generated-id", log.last_id);
-    id_field(reply, "max-deleted-entry-id", log.max_removed_id);
+    write_id_field(reply, "last-generated-id", log.last_id);
+    write_id_field(reply, "max-deleted-entry-id", log.max_removed_id);
     begin_field(reply, "entries-added").integer(log.added as i64);
-    id_field(reply, "recorded-first-entry-id", log.first_entry_id().unwrap_or(Id::MIN));
+    write_id_field(reply, "recorded-first-entry-id", log.first_entry_id().unwrap_or(Id::MIN));
 }
 
 fn describe_stream(reply: &mut ReplyWriter<'_>, stream: &Stream) {
@@ -120,11 +120,11 @@ fn describe_stream(reply: &mut ReplyWriter<'_>, stream: &Stream) {
     reply.map(10);
     write_common_stream_fields(reply, log);
     begin_field(reply, "groups").count(stream.groups().len());
-    entry_field(reply, "first-entry", log.iter().next());
-    entry_field(reply, "last-entry", log.range_back(Id::MIN..=Id::MAX).next());
+    write_entry_field(reply, "first-entry", log.iter().next());
+    write_entry_field(reply, "last-entry", log.range_back(Id::MIN..=Id::MAX).next());
 }
 
-fn entry_field(reply: &mut ReplyWriter<'_>, name: &str, entry: Option<Entry<'_>>) {
+fn write_entry_field(reply: &mut ReplyWriter<'_>, name: &str, entry: Option<Entry<'_>>) {
     match entry {
         Some(entry) => reply_entry(begin_field(reply, name), &entry),
         None => begin_field(reply, name).null(),

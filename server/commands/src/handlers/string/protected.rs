@@ -64,13 +64,13 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
     }
     ctx.require_owner(key)?;
     let verdict = ctx.ks.read_protected(key, ctx.reading_client());
-    note_verdict(ctx, key, verdict);
+    note_shield_verdict(ctx, key, verdict);
     Ok(verdict)
 }
 
 /// If the client got a lease, it stops waiting for other keys, because other clients now wait for its load. If the read
 /// has waited for a load and now gets the normal reply, counts an avoided load in the shield's statistics.
-pub(crate) fn note_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<ReadVerdict>) {
+pub(crate) fn note_shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<ReadVerdict>) {
     ctx.session.read_wait.is_over |= verdict == Some(ReadVerdict::Lease);
     if verdict.is_none() && ctx.has_waited_for_load() {
         ctx.ks.count_avoided_load(key);

@@ -68,7 +68,7 @@ pub(super) fn store_with_options(
     match expiry {
         Some(expiry) => {
             let deadline_ms = match options.condition {
-                SetCondition::None if !options.get => ctx.deadline_of_set_ms(key, args.len_of(index), expiry),
+                SetCondition::None if !options.get => ctx.deadline_ms_for_set_command(key, args.len_of(index), expiry),
                 // After a cache miss, SET NX probably stores a loaded value, so its TTL gets jitter. Otherwise it may
                 // be a lock, whose TTL must be exact.
                 SetCondition::Absent if ctx.ks.may_be_loading(key) => ctx.jittered_deadline_ms(key, expiry),
@@ -132,7 +132,7 @@ pub(super) fn psetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn set_with_ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
     let key = ctx.key(args, 1);
     let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
-    let deadline_ms = ctx.deadline_of_set_ms(&key, args.len_of(3), expiry);
+    let deadline_ms = ctx.deadline_ms_for_set_command(&key, args.len_of(3), expiry);
     put_with_deadline(ctx, &key, args, 3, deadline_ms, false);
     ctx.reply.ok();
     Ok(())

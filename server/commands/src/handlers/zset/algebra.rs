@@ -111,7 +111,7 @@ impl Options {
 }
 
 /// Parses the `numkeys` argument at `count_at`, and checks that at least so many arguments follow it.
-fn number_of_keys(args: &Args<'_>, count_at: usize, command: &str) -> Result<usize, CommandError> {
+fn parse_numkeys(args: &Args<'_>, count_at: usize, command: &str) -> Result<usize, CommandError> {
     let count = args.integer(count_at)?;
     if count < 1 {
         return Err(CommandError::err(format_args!("at least 1 input key is needed for '{command}' command")));
@@ -277,7 +277,7 @@ fn read_sources_and_options<'k>(
     accepts: AcceptedOptions,
     command: &str,
 ) -> Result<(Sources<'k>, Options), CommandError> {
-    let keys = number_of_keys(args, count_at, command)?;
+    let keys = parse_numkeys(args, count_at, command)?;
     let first = count_at + 1;
     let found = Sources::read(ks, args.from(first).take(keys), &[Kind::Set, Kind::ZSet])?;
     Ok((found, Options::parse(args, first + keys, keys, accepts)?))

@@ -20,7 +20,7 @@ use rondache_protocol::{
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{paths::ConnectOutcomeQueue, traffic::Traffic};
+use super::{paths::ConnectOutcomeQueue, traffic::SentBytesCounters};
 
 /// Checks whether the current settings allow a peer at this IP address.
 pub type AddressCheck = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
@@ -37,7 +37,7 @@ pub struct Credentials {
     /// The results of the attempts to connect with these credentials.
     pub(crate) paths: ConnectOutcomeQueue,
     /// The bytes that the connections with these credentials have sent.
-    pub traffic: Traffic,
+    pub traffic: SentBytesCounters,
 }
 
 /// The keys derived from the node's secrets, starting with the key used for dialing. Each has a token that is cancelled
@@ -97,7 +97,7 @@ impl Credentials {
             facts: OnceLock::new(),
             versions: watch::Sender::new((0, VERSIONS)),
             paths: ConnectOutcomeQueue::default(),
-            traffic: Traffic::default(),
+            traffic: SentBytesCounters::default(),
         }
     }
 

@@ -74,7 +74,7 @@ pub(crate) struct BusListener {
     /// Receives control messages and questions. While the channel is full, their connections are not read.
     pub(crate) inbound: mpsc::Sender<Inbound>,
     /// Limits log lines about rejected connections.
-    pub(crate) quiet: Mutex<LogRateLimiter<Option<Discriminant<Refusal>>>>,
+    pub(crate) refusal_log_limiter: Mutex<LogRateLimiter<Option<Discriminant<Refusal>>>>,
     /// When the listener started. The log rate limiter's clock counts from here.
     pub started: Instant,
 }
@@ -216,7 +216,7 @@ impl BusListener {
 
     fn may_log(&self, from: IpAddr, kind: Option<Discriminant<Refusal>>) -> bool {
         let now_ms = self.started.elapsed().as_millis() as u64;
-        self.quiet.lock().unwrap_or_else(PoisonError::into_inner).may_log(from, kind, now_ms)
+        self.refusal_log_limiter.lock().unwrap_or_else(PoisonError::into_inner).may_log(from, kind, now_ms)
     }
 
     async fn receive_control_messages(&self, mut stream: BusStream, from: Identity) {

@@ -27,7 +27,7 @@ const READ_LEN: usize = 2 * RECORD_LEN_MAX;
 
 thread_local! {
     /// A scratch buffer for encrypted bytes during one read or write.
-    static SEALED: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_LEN].into_boxed_slice());
+    static CIPHERTEXT_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_LEN].into_boxed_slice());
 }
 
 /// A connection between nodes.
@@ -183,7 +183,8 @@ impl Cipher {
             self.received.extend_from_slice(&received[used..]);
         }
         while buf.remaining() == room && room > 0 {
-            let has_ended = ready!(SEALED.with_borrow_mut(|sealed| self.poll_receive(cx, tcp, sealed, buf)))?;
+            let has_ended =
+                ready!(CIPHERTEXT_BUFFER.with_borrow_mut(|sealed| self.poll_receive(cx, tcp, sealed, buf)))?;
             if has_ended {
                 break;
             }
@@ -262,7 +263,7 @@ impl Cipher {
 
     fn poll_write(&mut self, cx: &mut Context<'_>, tcp: &mut TcpStream, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_flush_unsent(cx, tcp))?;
-        SEALED.with_borrow_mut(|sealed| {
+        CIPHERTEXT_BUFFER.with_borrow_mut(|sealed| {
             let mut taken = 0;
             while taken < bytes.len() {
                 let payload = &bytes[taken..bytes.len().min(taken + PAYLOAD_LEN_MAX)];

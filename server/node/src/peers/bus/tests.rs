@@ -127,7 +127,7 @@ async fn listen(
         on_stream,
         on_refusal: Arc::new(|_, _| {}),
         inbound: inbound_sender,
-        quiet: Mutex::new(LogRateLimiter::default()),
+        refusal_log_limiter: Mutex::new(LogRateLimiter::default()),
         started: Instant::now(),
     });
     let task = AbortOnDropHandle::new(tokio::spawn(bus.run(listener)));

@@ -11,9 +11,9 @@ use rondache_protocol::bus::identity::Identity;
 /// Counts the bytes sent on each connection to another node. Bound: one counter for each connection that is open, or
 /// was closed since the last `drain_sent_bytes`.
 #[derive(Debug, Default)]
-pub struct Traffic(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
+pub struct SentBytesCounters(Mutex<Vec<(Identity, Arc<AtomicU64>)>>);
 
-impl Traffic {
+impl SentBytesCounters {
     /// The counter for a new connection to `peer`.
     pub(super) fn new_counter(&self, peer: Identity) -> Arc<AtomicU64> {
         let meter = Arc::default();

@@ -25,9 +25,9 @@ pub struct FreezeGuard {
     checked_ms: AtomicU64,
     opened: Notify,
     /// When the latest long freeze (over twice `gap_max_ms`) began: the time of the last heartbeat before it.
-    /// `taken_from_ms` is the start of the last long freeze that `take_long_gap` has reported.
-    gap_from_ms: AtomicU64,
-    taken_from_ms: AtomicU64,
+    /// `reported_gap_started_ms` is the start of the last long freeze that `take_long_gap` has reported.
+    long_gap_started_ms: AtomicU64,
+    reported_gap_started_ms: AtomicU64,
 }
 
 impl FreezeGuard {
@@ -58,7 +58,7 @@ impl FreezeGuard {
     /// Records a heartbeat of the cluster's thread.
     pub fn record_heartbeat(&self, now_boot_ms: u64) {
         // Store the heartbeat last. Otherwise another thread could see a fresh heartbeat before the freeze is recorded.
-        self.gap_from_ms.store(self.long_gap_start_ms(now_boot_ms), Ordering::Release);
+        self.long_gap_started_ms.store(self.long_gap_start_ms(now_boot_ms), Ordering::Release);
         self.gap_end_ms.store(self.gap_end_ms(now_boot_ms), Ordering::Release);
         self.beat_ms.store(now_boot_ms, Ordering::Release);
     }
@@ -68,13 +68,13 @@ impl FreezeGuard {
     #[must_use]
     pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
         let from_ms = self.long_gap_start_ms(now_boot_ms);
-        self.taken_from_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
+        self.reported_gap_started_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
     }
 
     fn long_gap_start_ms(&self, now_boot_ms: u64) -> u64 {
         let (gap_max_ms, beat_ms) = (self.gap_max_ms.load(Ordering::Acquire), self.beat_ms.load(Ordering::Acquire));
         let is_in_gap = gap_max_ms > 0 && now_boot_ms > beat_ms + 2 * gap_max_ms;
-        if is_in_gap { beat_ms } else { self.gap_from_ms.load(Ordering::Acquire) }
+        if is_in_gap { beat_ms } else { self.long_gap_started_ms.load(Ordering::Acquire) }
     }
 
     /// Lets requests run again after the freeze that ended at `gap_end_ms`. A later freeze still blocks them. Call it

@@ -98,7 +98,7 @@ pub(super) struct Driver {
     /// Encrypts and decrypts datagrams. Set once the node is in a cluster.
     sealer: Option<Sealer>,
     /// Limits log lines about dropped datagrams, by error. The kind `None` stands for an address that is not admitted.
-    quiet: LogRateLimiter<Option<SealError>>,
+    refusal_log_limiter: LogRateLimiter<Option<SealError>>,
     /// The instant from which the driver's clock counts.
     started: Instant,
     next_seed_poll_at: Instant,
@@ -126,7 +126,7 @@ impl Driver {
             at_seeds: Vec::new(),
             other_clusters: HashMap::new(),
             sealer: None,
-            quiet: LogRateLimiter::default(),
+            refusal_log_limiter: LogRateLimiter::default(),
             started: Instant::now(),
             next_seed_poll_at: Instant::now() + SEED_POLL_INTERVAL_MIN,
             departure: None,
@@ -371,7 +371,7 @@ impl Driver {
 
     fn on_gossip_payload(&mut self, payload: &[u8]) {
         if let Err(error) = self.membership.on_gossip_payload(self.now_ms(), payload) {
-            self.ends.stats.datagrams_senseless.fetch_add(1, Relaxed);
+            self.ends.stats.datagrams_malformed.fetch_add(1, Relaxed);
             tracing::debug!(%error, "dropped a datagram");
         }
     }
@@ -418,7 +418,7 @@ impl Driver {
     fn refuse_datagram(&mut self, from: SocketAddr, kind: Option<SealError>, reason: &dyn std::fmt::Display) {
         self.ends.stats.datagrams_refused.fetch_add(1, Relaxed);
         let now_ms = self.now_ms();
-        if self.quiet.may_log(from.ip(), kind, now_ms) {
+        if self.refusal_log_limiter.may_log(from.ip(), kind, now_ms) {
             tracing::warn!(%from, "dropped a datagram on the bus port: {reason}");
         }
     }

@@ -170,7 +170,10 @@ impl ClusterSearch {
                 return self.start_or_restart_cluster();
             }
             let is_answered = round.found.iter().any(|found| {
-                matches!(found, SeedProbeResult::Itself | SeedProbeResult::Former | SeedProbeResult::Seeker(_))
+                matches!(
+                    found,
+                    SeedProbeResult::Itself | SeedProbeResult::ReturningMember | SeedProbeResult::SearchingNode(_)
+                )
             });
             pause = if is_answered || own.is_some() {
                 SEED_RETRY_BACKOFF_MIN
@@ -259,7 +262,8 @@ impl ClusterSearch {
         while let Some(answered) = asked.join_next().await {
             let Ok((addr, is_seed, answer)) = answered else { continue };
             let is_foreign = |cluster: Option<ClusterId>| !is_seed && cluster != own;
-            let stranger = || (SeedProbeResult::Stranger, "a node of another cluster has this address now".to_owned());
+            let stranger =
+                || (SeedProbeResult::ForeignProcess, "a node of another cluster has this address now".to_owned());
             let (found, trouble) = match answer {
                 Ok((_, Answer::Introduction(cluster))) if is_foreign(Some(cluster.facts.id)) => stranger(),
                 Ok((_, Answer::Introduction(cluster))) => {
@@ -271,8 +275,8 @@ impl ClusterSearch {
                     // cluster, in which the member's snapshot is useless.
                     let is_returning = answer == Answer::Returning;
                     let found = match is_returning == own.is_some() {
-                        true => SeedProbeResult::Seeker(peer.identity),
-                        false if is_returning => SeedProbeResult::Former,
+                        true => SeedProbeResult::SearchingNode(peer.identity),
+                        false if is_returning => SeedProbeResult::ReturningMember,
                         false => SeedProbeResult::Nobody,
                     };
                     (found, "it is looking for a cluster too".to_owned())
@@ -301,7 +305,7 @@ impl ClusterSearch {
 fn classify_dial_error(error: &DialError) -> SeedProbeResult {
     match error {
         DialError::Hello(HelloError::Refused(Refusal::NotRondache) | HelloError::Refusing(Refusal::NotRondache)) => {
-            SeedProbeResult::Stranger
+            SeedProbeResult::ForeignProcess
         }
         DialError::Hello(HelloError::Refused(_) | HelloError::Refusing(_)) => SeedProbeResult::Refusal,
         _ if error.proves_peer_is_gone() => SeedProbeResult::Nobody,

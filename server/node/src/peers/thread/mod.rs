@@ -217,7 +217,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
         on_stream,
         on_refusal,
         inbound: inbound_sender,
-        quiet: std::sync::Mutex::default(),
+        refusal_log_limiter: std::sync::Mutex::default(),
         started: Instant::now(),
     });
     let handle = runtime.handle().clone();

@@ -53,7 +53,7 @@ struct MemberReachability {
     /// When the member was last reached through a third node, unless it was reached directly since.
     relayed: Option<Instant>,
     /// The datagrams that arrived only by TCP since the last one by UDP: the time of the first, and their count.
-    copies: Option<(Instant, u32)>,
+    tcp_only_datagrams: Option<(Instant, u32)>,
 }
 
 /// Which members this node can reach by TCP. Bound: one entry per known member, and per forgotten member that still
@@ -84,7 +84,7 @@ impl Reachability {
                 gossiped: None,
                 held: None,
                 relayed: None,
-                copies: None,
+                tcp_only_datagrams: None,
             });
         }
         self.view = view;
@@ -152,14 +152,16 @@ impl Reachability {
     /// Records that a datagram has arrived by UDP, or only by TCP (`is_via_tcp`).
     pub(super) fn note_datagram(&mut self, from: NodeId, is_via_tcp: bool) {
         if let Some(member) = self.members.get_mut(&from) {
-            let (since, count) = member.copies.unwrap_or((Instant::now(), 0));
-            member.copies = is_via_tcp.then_some((since, count.saturating_add(1)));
+            let (since, count) = member.tcp_only_datagrams.unwrap_or((Instant::now(), 0));
+            member.tcp_only_datagrams = is_via_tcp.then_some((since, count.saturating_add(1)));
         }
     }
 
     /// Reports reachability problems. Call it at least once a second.
     pub(super) fn report_problems(&self, problems: &Problems) {
-        for MemberReachability { identity, name, addr, gossiped, relayed, copies, .. } in self.members.values() {
+        for MemberReachability { identity, name, addr, gossiped, relayed, tcp_only_datagrams, .. } in
+            self.members.values()
+        {
             let raise = |what, remedy| problems.raise(problems::ONGOING_PROBLEM_TTL, what, remedy);
             if gossiped.is_some_and(|at| at.elapsed() < UNREACHABLE_MEMBER_RETENTION) {
                 raise(
@@ -175,7 +177,7 @@ impl Reachability {
                     "check routes, firewalls and the MTU between the two",
                 );
             }
-            if copies.is_some_and(|(since, count)| {
+            if tcp_only_datagrams.is_some_and(|(since, count)| {
                 count >= TCP_ONLY_DATAGRAMS_THRESHOLD && since.elapsed() >= UDP_SILENCE_MIN
             }) {
                 raise(

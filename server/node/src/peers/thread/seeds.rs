@@ -80,9 +80,9 @@ pub enum SeedProbeResult {
     /// This node.
     Itself,
     /// A node that also looks for a cluster.
-    Seeker(Identity),
+    SearchingNode(Identity),
     /// This node was never in a cluster, but the seed was, and is about to restart that cluster.
-    Former,
+    ReturningMember,
     /// The connection was refused. Or the seed is ignored, because it was never in a cluster while this node was: a
     /// former member takes precedence in starting the cluster.
     Nobody,
@@ -91,7 +91,7 @@ pub enum SeedProbeResult {
     /// A node that rejects this one: a mistake in the configuration.
     Refusal,
     /// Another program, or another cluster at the address of a former member.
-    Stranger,
+    ForeignProcess,
 }
 
 /// Decides when this node starts a cluster. A new node does so if it is a seed, has the lowest identity of the
@@ -115,7 +115,7 @@ impl BootstrapDecider {
     pub(crate) fn nodes_missing(&self, found: &[SeedProbeResult]) -> usize {
         let seekers = found
             .iter()
-            .filter_map(|found| if let SeedProbeResult::Seeker(other) = found { Some(other) } else { None });
+            .filter_map(|found| if let SeedProbeResult::SearchingNode(other) = found { Some(other) } else { None });
         if self.was_member { 0 } else { self.nodes_expected.saturating_sub(1 + BTreeSet::from_iter(seekers).len()) }
     }
 
@@ -126,8 +126,8 @@ impl BootstrapDecider {
         }
         let is_seed = found.contains(&SeedProbeResult::Itself);
         let is_lowest = found.iter().all(|found| match found {
-            SeedProbeResult::Seeker(other) => me <= *other,
-            SeedProbeResult::Former | SeedProbeResult::Refusal | SeedProbeResult::Stranger => false,
+            SeedProbeResult::SearchingNode(other) => me <= *other,
+            SeedProbeResult::ReturningMember | SeedProbeResult::Refusal | SeedProbeResult::ForeignProcess => false,
             SeedProbeResult::Itself | SeedProbeResult::Nobody | SeedProbeResult::Silence => true,
         });
         self.rounds = if is_seed && is_lowest && self.nodes_missing(found) == 0 { self.rounds + 1 } else { 0 };
@@ -141,7 +141,7 @@ impl BootstrapDecider {
             return false;
         }
         self.rounds += 1;
-        let is_behind = found.iter().any(|found| matches!(found, SeedProbeResult::Seeker(other) if *other < me));
+        let is_behind = found.iter().any(|found| matches!(found, SeedProbeResult::SearchingNode(other) if *other < me));
         self.rounds
             >= match found.contains(&SeedProbeResult::Silence) {
                 _ if is_behind => ROUNDS_AWAITING_OLDER_MEMBER,
@@ -192,10 +192,10 @@ mod tests {
     fn only_the_lowest_reachable_seed_starts_the_cluster() {
         assert!(would_start_cluster(
             node(1),
-            &[SeedProbeResult::Itself, SeedProbeResult::Seeker(node(2)), SeedProbeResult::Nobody]
+            &[SeedProbeResult::Itself, SeedProbeResult::SearchingNode(node(2)), SeedProbeResult::Nobody]
         ));
-        assert!(!would_start_cluster(node(2), &[SeedProbeResult::Seeker(node(1)), SeedProbeResult::Itself]));
-        assert!(!would_start_cluster(node(1), &[SeedProbeResult::Seeker(node(2))]), "not a seed itself");
+        assert!(!would_start_cluster(node(2), &[SeedProbeResult::SearchingNode(node(1)), SeedProbeResult::Itself]));
+        assert!(!would_start_cluster(node(1), &[SeedProbeResult::SearchingNode(node(2))]), "not a seed itself");
         assert!(
             !would_start_cluster(node(1), &[SeedProbeResult::Itself, SeedProbeResult::Refusal]),
             "another cluster may be there"
@@ -210,11 +210,15 @@ mod tests {
         };
         assert!(!founds(&[
             SeedProbeResult::Itself,
-            SeedProbeResult::Seeker(node(2)),
-            SeedProbeResult::Seeker(node(2)),
+            SeedProbeResult::SearchingNode(node(2)),
+            SeedProbeResult::SearchingNode(node(2)),
             SeedProbeResult::Silence
         ]));
-        assert!(founds(&[SeedProbeResult::Itself, SeedProbeResult::Seeker(node(2)), SeedProbeResult::Seeker(node(3))]));
+        assert!(founds(&[
+            SeedProbeResult::Itself,
+            SeedProbeResult::SearchingNode(node(2)),
+            SeedProbeResult::SearchingNode(node(3))
+        ]));
     }
 
     #[test]
@@ -224,17 +228,17 @@ mod tests {
             (1..100).find(|_| founding.should_start_cluster(me, found))
         };
         assert_eq!(
-            rounds(node(1), &[SeedProbeResult::Seeker(node(2)), SeedProbeResult::Nobody]),
+            rounds(node(1), &[SeedProbeResult::SearchingNode(node(2)), SeedProbeResult::Nobody]),
             Some(ROUNDS_BEFORE_BOOTSTRAP)
         );
         assert_eq!(
             rounds(node(1), &[SeedProbeResult::Nobody, SeedProbeResult::Silence]),
             Some(ROUNDS_AWAITING_SILENT_MEMBERS)
         );
-        assert_eq!(rounds(node(2), &[SeedProbeResult::Seeker(node(1))]), Some(ROUNDS_AWAITING_OLDER_MEMBER));
+        assert_eq!(rounds(node(2), &[SeedProbeResult::SearchingNode(node(1))]), Some(ROUNDS_AWAITING_OLDER_MEMBER));
         assert_eq!(rounds(node(1), &[SeedProbeResult::Nobody, SeedProbeResult::Refusal]), None);
         assert_eq!(
-            rounds(node(1), &[SeedProbeResult::Stranger]),
+            rounds(node(1), &[SeedProbeResult::ForeignProcess]),
             Some(ROUNDS_BEFORE_BOOTSTRAP),
             "it has the place of a former member"
         );
@@ -246,7 +250,10 @@ mod tests {
         for _ in 1..ROUNDS_BEFORE_BOOTSTRAP {
             assert!(!founding.should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::Nobody]));
         }
-        assert!(!founding.should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::Seeker(node(1))]));
+        assert!(
+            !founding
+                .should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::SearchingNode(node(1))])
+        );
         assert!(
             !founding.should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::Nobody]),
             "counted anew"

@@ -144,7 +144,7 @@ pub struct Outgoing {
     is_replica_full: AtomicBool,
     /// Whether the replica's node has to compress values before it can take more keys. Slot copies to it pause
     /// meanwhile.
-    pub is_replica_behind: AtomicBool,
+    pub is_replica_compressing: AtomicBool,
     /// Lock order: after a shard. No other lock is taken while it is held.
     buffer: Mutex<SendBuffer>,
 }
@@ -236,7 +236,7 @@ impl Outgoing {
             session: fastrand::u64(..),
             acked: AtomicU64::new(0),
             is_replica_full: AtomicBool::new(false),
-            is_replica_behind: AtomicBool::new(false),
+            is_replica_compressing: AtomicBool::new(false),
             buffer: Mutex::new(buffer),
         })
     }
@@ -293,8 +293,8 @@ impl Outgoing {
     /// Cancels the `CaughtUp` event of a slot.
     pub(crate) fn cancel_caught_up_event(&self, slot: u16) {
         let mut buffer = self.buffer.lock();
-        buffer.marks.retain(|(_, event)| !event.is_caught_up_of(slot));
-        buffer.events.retain(|event| !event.is_caught_up_of(slot));
+        buffer.marks.retain(|(_, event)| !event.is_caught_up_event_for(slot));
+        buffer.events.retain(|event| !event.is_caught_up_event_for(slot));
     }
 
     /// Cancels all events of a slot whose replica no longer exists.
@@ -329,7 +329,7 @@ impl Outgoing {
 
     /// Whether the stream has overflowed since the last call.
     #[must_use]
-    pub fn take_overflow(&self) -> bool {
+    pub fn take_overflow_flag(&self) -> bool {
         std::mem::take(&mut self.buffer.lock().has_overflowed)
     }
 
@@ -701,7 +701,7 @@ pub enum StreamEvent {
 }
 
 impl StreamEvent {
-    const fn is_caught_up_of(&self, of: u16) -> bool {
+    const fn is_caught_up_event_for(&self, of: u16) -> bool {
         matches!(self, Self::CaughtUp { slot, .. } if *slot == of)
     }
 

@@ -333,7 +333,7 @@ impl Hash {
     }
 
     /// The hash's only heap block, or the largest block of its fields. Defragmentation checks this block's page.
-    pub(crate) fn typical_block(&self) -> Option<&[u8]> {
+    pub(crate) fn block_for_defrag_check(&self) -> Option<&[u8]> {
         match &self.0 {
             Repr::Packed(packed) => Some(&packed.buf[..]),
             Repr::Table(table) => table.largest_heap_block(),

@@ -242,7 +242,7 @@ pub fn count_and_cache(hll: &mut [u8]) -> Result<(u64, bool), HllError> {
 ///
 /// # Errors
 /// One of the strings is not a HyperLogLog, or its registers cannot be read.
-pub fn count_many(hlls: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<u64, HllError> {
+pub fn estimate_union_count(hlls: impl IntoIterator<Item: AsRef<[u8]>>) -> Result<u64, HllError> {
     let mut union = vec![0; REGISTERS];
     hlls.into_iter().try_for_each(|hll| merge_into(&mut union, hll.as_ref()))?;
     let mut histogram: Histogram = [0; 64];

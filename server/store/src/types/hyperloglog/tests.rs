@@ -104,7 +104,7 @@ fn foreign_and_corrupted_strings_have_different_errors() {
 #[test]
 fn a_union_counts_each_element_once() {
     let (a, b, c) = (hll_of(0..3, SPARSE_MAX_BYTES), hll_of(1..4, SPARSE_MAX_BYTES), hll_of(2..5, SPARSE_MAX_BYTES));
-    assert_eq!(count_many([&a, &b, &c]), Ok(5));
+    assert_eq!(estimate_union_count([&a, &b, &c]), Ok(5));
     let mut target = create();
     merge(&mut target, [&a, &b, &c], SPARSE_MAX_BYTES).expect("valid");
     assert_eq!(validate(&target), Ok(HllEncoding::Sparse));
@@ -141,7 +141,7 @@ proptest! {
         let place = at % hll.len();
         hll[place] = byte;
         hll.truncate(hll.len() - cut % 3);
-        let _ = (count(&hll), count_many([&hll, &create()]), registers(&hll));
+        let _ = (count(&hll), estimate_union_count([&hll, &create()]), registers(&hll));
         let _ = merge(&mut create(), [&hll], SPARSE_MAX_BYTES);
         let _ = add(&mut hll, b"x", SPARSE_MAX_BYTES);
         let _ = to_dense(&mut hll);

@@ -26,14 +26,14 @@ impl HashIndex {
         Self::One(IndexSegment::with_capacity(capacity.min(SPLIT_THRESHOLD)))
     }
 
-    /// Among the entry positions with this hash fragment, returns the one for which `is_it` returns true.
+    /// Among the entry positions with this hash fragment, returns the one for which `is_sought_entry` returns true.
     #[inline]
-    pub(super) fn find(&self, fragment: u32, is_it: impl FnMut(usize) -> bool) -> Option<usize> {
+    pub(super) fn find(&self, fragment: u32, is_sought_entry: impl FnMut(usize) -> bool) -> Option<usize> {
         match self {
-            Self::One(run) => run.find(fragment, is_it),
+            Self::One(run) => run.find(fragment, is_sought_entry),
             Self::Many(runs) => {
                 let (run, fragment) = segment_and_remaining_bits(fragment);
-                runs.get(run)?.find(fragment, is_it)
+                runs.get(run)?.find(fragment, is_sought_entry)
             }
         }
     }
@@ -138,9 +138,9 @@ impl IndexSegment {
         ((u64::from(fragment) * self.homes as u64) >> 32) as usize
     }
 
-    /// Among the entry positions with this hash fragment, returns the one for which `is_it` returns true.
+    /// Among the entry positions with this hash fragment, returns the one for which `is_sought_entry` returns true.
     #[inline]
-    fn find(&self, wanted: u32, mut is_it: impl FnMut(usize) -> bool) -> Option<usize> {
+    fn find(&self, wanted: u32, mut is_sought_entry: impl FnMut(usize) -> bool) -> Option<usize> {
         for &word in self.words.get(self.home_position(wanted)..)? {
             let found = hash_fragment_of(word);
             if found >= wanted {
@@ -148,7 +148,7 @@ impl IndexSegment {
                     return None;
                 }
                 let slot = word as u32 as usize;
-                if is_it(slot) {
+                if is_sought_entry(slot) {
                     return Some(slot);
                 }
             }

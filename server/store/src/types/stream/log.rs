@@ -47,7 +47,7 @@ pub struct Trim {
     /// The entries to keep.
     pub keep: Keep,
     /// Whether only whole stream nodes are removed, as with XTRIM's `~`. That is cheap, but may keep extra entries.
-    pub only_nodes: bool,
+    pub whole_nodes_only: bool,
     /// The largest number of entries to remove.
     pub max: usize,
 }
@@ -56,7 +56,7 @@ impl Trim {
     /// An exact trim, without a limit on the number of removed entries.
     #[must_use]
     pub const fn exactly(keep: Keep) -> Self {
-        Self { keep, only_nodes: false, max: usize::MAX }
+        Self { keep, whole_nodes_only: false, max: usize::MAX }
     }
 }
 
@@ -230,11 +230,11 @@ impl Log {
             let surplus = match trim.keep {
                 Keep::Last(len) => self.len.saturating_sub(len).min(count),
                 Keep::From(id) if node.last_id().is_some_and(|last| last < id) => count,
-                Keep::From(_) if trim.only_nodes => 0,
+                Keep::From(_) if trim.whole_nodes_only => 0,
                 Keep::From(id) => node.iter().take_while(|entry| entry.id < id).count(),
             };
             let is_whole = surplus == count;
-            if surplus == 0 || trim.only_nodes && !is_whole || before - self.len + surplus > trim.max {
+            if surplus == 0 || trim.whole_nodes_only && !is_whole || before - self.len + surplus > trim.max {
                 break;
             }
             self.len -= surplus;

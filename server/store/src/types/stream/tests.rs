@@ -49,8 +49,8 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         8 => (0_u64..3, 0_u64..300, pairs()).prop_map(|(ms, seq, pairs)| Op::Append(ms, seq, pairs)),
         2 => any::<prop::sample::Index>().prop_map(Op::Remove),
-        1 => (0_usize..60, any::<bool>()).prop_map(|(len, only_nodes)| Op::Trim(len, only_nodes)),
-        1 => (any::<prop::sample::Index>(), any::<bool>()).prop_map(|(at, only_nodes)| Op::TrimTo(at, only_nodes)),
+        1 => (0_usize..60, any::<bool>()).prop_map(|(len, whole_nodes_only)| Op::Trim(len, whole_nodes_only)),
+        1 => (any::<prop::sample::Index>(), any::<bool>()).prop_map(|(at, whole_nodes_only)| Op::TrimTo(at, whole_nodes_only)),
     ]
 }
 
@@ -61,7 +61,7 @@ fn trim_and_check(log: &mut Log, model: &mut Vec<(Id, Pairs)>, trim: Trim) {
         Keep::From(id) => model.iter().take_while(|(other, _)| *other < id).count(),
     };
     let removed = log.trim(trim);
-    assert!(if trim.only_nodes { removed <= surplus && surplus - removed < 7 } else { removed == surplus });
+    assert!(if trim.whole_nodes_only { removed <= surplus && surplus - removed < 7 } else { removed == surplus });
     model.drain(..removed);
 }
 
@@ -78,10 +78,12 @@ fn apply(op: Op, log: &mut Log, model: &mut Vec<(Id, Pairs)>) {
             assert!(log.remove(id) && !log.remove(id));
         }
         Op::Remove(_) => assert!(!log.remove(Id { ms: 3, seq: 3 })),
-        Op::Trim(len, only_nodes) => trim_and_check(log, model, Trim { only_nodes, ..Trim::exactly(Keep::Last(len)) }),
-        Op::TrimTo(at, only_nodes) => {
+        Op::Trim(len, whole_nodes_only) => {
+            trim_and_check(log, model, Trim { whole_nodes_only, ..Trim::exactly(Keep::Last(len)) })
+        }
+        Op::TrimTo(at, whole_nodes_only) => {
             let from = model.get(at.index(model.len() + 1)).map_or(log.last_id, |(id, _)| *id);
-            trim_and_check(log, model, Trim { only_nodes, ..Trim::exactly(Keep::From(from)) });
+            trim_and_check(log, model, Trim { whole_nodes_only, ..Trim::exactly(Keep::From(from)) });
         }
     }
 }

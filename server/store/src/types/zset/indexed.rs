@@ -131,11 +131,11 @@ impl IndexedZSet {
     pub(super) fn upsert(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Upserted {
         let mut hash = self.hash.hash_member(member);
         let mut compared = 0;
-        let is_it = |id: &u32| {
+        let is_sought_entry = |id: &u32| {
             compared += 1;
             self.member(*id) == member
         };
-        let found = self.index[self.index_part_of(hash)].find(hash, is_it).copied();
+        let found = self.index[self.index_part_of(hash)].find(hash, is_sought_entry).copied();
         let old_score = found.map(|id| self.slots[id as usize].score);
         let Some(score) = decide(old_score).filter(|score| !score.is_nan()) else {
             return Upserted::Refused;

@@ -178,7 +178,7 @@ impl Tree {
             match node {
                 Node::Leaf(leaf) => return rank + leaf.partition_point(before),
                 Node::Inner(inner) => {
-                    let index = inner.child_for(before);
+                    let index = inner.child_for_position(before);
                     rank += inner.entries_before_child(index);
                     node = &inner.children[index];
                 }
@@ -384,13 +384,13 @@ impl InnerNode {
     }
 
     /// The index of the child to search or insert in: the last one whose first entry precedes the position `before`.
-    fn child_for(&self, before: &impl OrderPosition) -> usize {
+    fn child_for_position(&self, before: &impl OrderPosition) -> usize {
         before.count_entries_before(&self.scores, &self.ids).saturating_sub(1)
     }
 
     /// The index of the child that holds the entry just before the position `upto`. That entry must exist.
     fn child_containing(&self, upto: &impl OrderPosition) -> usize {
-        self.child_for(upto)
+        self.child_for_position(upto)
     }
 
     fn entries_before_child(&self, index: usize) -> usize {
@@ -430,7 +430,7 @@ impl InnerNode {
     }
 
     fn insert(&mut self, entry: ScoredId, before: &impl OrderPosition) -> Option<Box<Self>> {
-        let index = self.child_for(before);
+        let index = self.child_for_position(before);
         let split = self.children[index].insert(entry, before);
         self.sizes[index] += 1;
         // Only the first child can get a new first entry.

@@ -200,12 +200,12 @@ pub fn write_f64(out: &mut Vec<u8>, value: f64) {
     } else if value.abs() <= MAX_PLAIN_INTEGER && (value as i64) as f64 == value {
         write_i64(out, value as i64);
     } else {
-        write_shortest(out, value);
+        write_shortest_f64(out, value);
     }
 }
 
 /// Appends a finite, non-zero double from its shortest decimal digits.
-fn write_shortest(out: &mut Vec<u8>, value: f64) {
+fn write_shortest_f64(out: &mut Vec<u8>, value: f64) {
     // "-1.2345678901234567e-308" is the longest scientific form.
     let mut scientific = [0u8; 32];
     let mut cursor = std::io::Cursor::new(&mut scientific[..]);

@@ -82,13 +82,13 @@ pub struct Tracking {
     has_stale_ids: AtomicBool,
     /// Whether other nodes may report reads by this node's clients. Such a report can be lost, so an empty `table` then
     /// does not prove that clients have cached nothing.
-    expects_reads: AtomicBool,
+    expects_read_reports: AtomicBool,
     /// Other nodes with tracking clients.
     followers: FollowerNodeLinks,
     /// Clients of other nodes that want no invalidations for their own writes.
     writers: ClientIdMap,
     /// Notified whenever a client enables tracking. This node must then subscribe to the other nodes' invalidations.
-    begun: Notify,
+    tracking_started: Notify,
     live: Arc<HubContext>,
 }
 
@@ -100,10 +100,10 @@ impl Tracking {
             table: Table::default(),
             broadcast: BcastPrefixes::default(),
             has_stale_ids: AtomicBool::new(false),
-            expects_reads: AtomicBool::new(false),
+            expects_read_reports: AtomicBool::new(false),
             followers: FollowerNodeLinks::default(),
             writers: ClientIdMap::default(),
-            begun: Notify::new(),
+            tracking_started: Notify::new(),
             live,
         }
     }
@@ -133,7 +133,7 @@ impl Tracking {
             *len += usize::from(self.trackers.insert(tracker.client.id, tracker.clone()).is_none());
             self.live.interest.set_tracking(true);
         }
-        self.begun.notify_one();
+        self.tracking_started.notify_one();
         all.iter().for_each(|prefix| self.broadcast.add(prefix, &tracker));
         Box::new(TrackingState { tracker, caching: false, prefixes: all })
     }
@@ -179,7 +179,7 @@ impl Tracking {
     /// Records that other nodes may report which keys this node's clients have read. A broken link can lose such
     /// reports, so an empty table no longer proves that clients have cached nothing.
     pub fn expect_remote_read_reports(&self) {
-        self.expects_reads.store(true, Ordering::Relaxed);
+        self.expects_read_reports.store(true, Ordering::Relaxed);
     }
 
     /// Sends invalidations for `key` to this node's clients and to other nodes. `origin` is the id of the client that
@@ -252,7 +252,10 @@ impl Tracking {
     /// Tells the tracking clients to drop all cached keys, because changes at other nodes may have been missed. Does
     /// nothing if no client can have cached a key.
     pub fn invalidate_after_missed_changes(&self) {
-        if self.expects_reads.swap(false, Ordering::Relaxed) || self.table.key_count() > 0 || self.broadcast.len() > 0 {
+        if self.expects_read_reports.swap(false, Ordering::Relaxed)
+            || self.table.key_count() > 0
+            || self.broadcast.len() > 0
+        {
             self.invalidate_all_on_remote_change();
         }
     }
@@ -291,7 +294,7 @@ impl Tracking {
 
     /// Waits until a client has started to track since the last call.
     pub async fn wait_tracking_enabled(&self) {
-        self.begun.notified().await;
+        self.tracking_started.notified().await;
     }
 
     /// Housekeeping: sends pending BCAST invalidations, and removes keys beyond the limit and the ids of clients that

@@ -17,14 +17,14 @@ const ADDED_AGE_MS_MAX: u64 = 86_400_000;
 
 /// A change list that this node has sent to `owner`. It is kept so that it can be resent if that owner dies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct ToldChanges {
+pub(super) struct SentChangeList {
     owner: Identity,
     list: Arc<ChangeList>,
     /// The time that the list's ages refer to.
     kept_at_ms: u64,
 }
 
-impl ToldChanges {
+impl SentChangeList {
     /// Stores those changes of `sent` that make older values on other nodes stale. Returns `None` if there are none.
     pub(super) fn keep(sent: &ChangeList, owner: Identity, kept_at_ms: u64) -> Option<Box<Self>> {
         let list = sent.without_data();
@@ -42,32 +42,32 @@ impl ToldChanges {
 
 impl Slot {
     /// The change list that this node has sent to an earlier owner, and still has to send to `owner`.
-    pub(super) fn changes_owed_to(&self, owner: Identity) -> Option<&ToldChanges> {
-        self.told.as_deref().filter(|told| told.owner != owner)
+    pub(super) fn changes_owed_to(&self, owner: Identity) -> Option<&SentChangeList> {
+        self.sent_changes.as_deref().filter(|sent| sent.owner != owner)
     }
 }
 
 impl Step<'_> {
     /// Handles an owner's confirmation that it has merged the change list that ends at `at`.
     pub(super) fn on_changes_merged(&mut self, owner: Identity, at: Option<SlotPosition>) {
-        if let Some(told) = self.slot.told.as_mut().filter(|told| Some(told.list.at) == at) {
-            told.owner = owner;
+        if let Some(sent) = self.slot.sent_changes.as_mut().filter(|sent| Some(sent.list.at) == at) {
+            sent.owner = owner;
         }
     }
 
     /// Drops the kept change list once a second node has it, or no node is left that could serve older values.
-    pub(super) fn drop_told_changes_if_safe(&mut self) {
+    pub(super) fn drop_sent_changes_if_safe(&mut self) {
         let row = &*self.row;
         let is_shared = !row.replicas.is_empty();
         let is_undisputed = row.claim.provisional == 0 && row.learners.is_empty() && !self.context.misses_members;
         if self.data.is_some_and(|data| !data.has_own_changes()) && (is_shared || is_undisputed) {
-            self.slot.told.take_if(|told| row.owner == told.owner || row.replicas.contains(&told.owner));
+            self.slot.sent_changes.take_if(|sent| row.owner == sent.owner || row.replicas.contains(&sent.owner));
         }
     }
 
     /// Merges a change list that `from` had already sent to an earlier owner, and confirms the merge to `from`. That
     /// node no longer has the data that the list describes, so its role does not change.
-    pub(super) fn merge_retold_changes(&mut self, from: Identity, theirs: Arc<ChangeList>, mine: &ChangeList) {
+    pub(super) fn merge_resent_changes(&mut self, from: Identity, theirs: Arc<ChangeList>, mine: &ChangeList) {
         if self.slot.is_serving() && self.merge_changes(from, &theirs, mine) {
             self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));
         }
