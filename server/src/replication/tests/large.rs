@@ -23,32 +23,35 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const KEYS: usize = 10_000_000;
 const STEP_CPU_TIME_MAX: Duration = Duration::from_millis(1);
 
-/// The processor time of each step of one kind.
+/// The kind and the processor time of each step.
 #[derive(Default)]
-struct StepTimings(Vec<Duration>);
+struct StepTimings(Vec<(&'static str, Duration)>);
 
 impl StepTimings {
-    fn time<R>(&mut self, step: impl FnOnce() -> R) -> R {
+    fn time<R>(&mut self, kind: &'static str, step: impl FnOnce() -> R) -> R {
         let now = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a positive time");
         let (began, result) = (now(), step());
-        self.0.push(now() - began);
+        self.0.push((kind, now() - began));
         result
-    }
-
-    /// Prints a summary of the recorded times, and clears them. Returns whether none exceeded `STEP_CPU_TIME_MAX`.
-    fn report_and_check_limit(&mut self, what: &str) -> bool {
-        let steps = std::mem::take(&mut self.0);
-        let slow = Vec::from_iter(steps.iter().enumerate().filter(|(_, step)| **step > STEP_CPU_TIME_MAX));
-        eprintln!("{what}: {} steps, the longest {:?}. Too long: {slow:?}", steps.len(), steps.iter().max());
-        slow.is_empty()
     }
 }
 
-/// The limit of 1 ms holds for this test's change list of 14,000 entries. A list of the maximum length, 32,768, needs 1
-/// to 3 ms to remove its repeated keys.
+/// Each step counts with its shorter time of two equal runs. A virtual machine adds its own pauses to a thread's
+/// processor time: up to a millisecond, at other steps in each run.
+///
+/// The change list has 14,000 entries here. Removing repeated keys from the longest one, with 32,768, takes 1 to 3 ms.
 #[test]
 #[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
+    let (StepTimings(first), StepTimings(second)) = (time_steps_of_large_slot(), time_steps_of_large_slot());
+    assert!(first.iter().map(|step| step.0).eq(second.iter().map(|step| step.0)), "the runs differ");
+    let shorter = first.iter().zip(&second).map(|(one, other)| one.min(other));
+    let (number, (kind, time)) = shorter.enumerate().max_by_key(|(_, step)| step.1).expect("steps");
+    eprintln!("the longest step is number {number}, {kind}: {time:?}");
+    assert!(*time <= STEP_CPU_TIME_MAX);
+}
+
+fn time_steps_of_large_slot() -> StepTimings {
     let (mut world, mut steps, mut rng) = (World::new(2, 1), StepTimings::default(), fastrand::Rng::with_seed(1));
     let (node, replica) = (world.0[0].node.clone(), world.id(1));
     let slot = node.store.database(WHOLE_DB).slot_of(b"");
@@ -58,39 +61,35 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
     world.0[0].session.db = WHOLE_DB;
     node.store.set_evicting(true, Scope::All);
 
-    (0..KEYS).for_each(|key| assert_eq!(steps.time(|| world.0[0].run(&format!("SET key:{key} value"))), "+OK|"));
-    let mut is_fast = steps.report_and_check_limit("SET with resizes");
+    (0..KEYS).for_each(|key| {
+        assert_eq!(steps.time("SET with resizes", || world.0[0].run(&format!("SET key:{key} value"))), "+OK|")
+    });
 
     world.0[0].storage.execute_order(slot, Order::Fill(replica));
-    while steps.time(|| world.0[0].mover.step(0, NOW_MS)) != Step::Idle {
+    while steps.time("copy", || world.0[0].mover.step(0, NOW_MS)) != Step::Idle {
         world.deliver_frames_and_acks(0, 1);
     }
-    is_fast &= steps.report_and_check_limit("copy");
     world.deliver_all_frames();
     assert_eq!(world.0[0].drain_events(), [(slot, Event::Synced { epoch: 1, to: replica })]);
     world.0[0].storage.execute_order(slot, Order::List(replica));
 
     for _ in 0..100 {
-        steps.time(|| world.0[0].replication.send_slot_digests(slot..=slot, NOW_MS));
+        steps.time("digest", || world.0[0].replication.send_slot_digests(slot..=slot, NOW_MS));
         world.deliver_frames_and_acks(0, 1);
     }
-    is_fast &= steps.report_and_check_limit("digest");
 
     let circumstances = CommandContext::background_at(NOW_MS);
     let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
     for _ in 0..100_000 {
-        assert!(steps.time(|| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
+        assert!(steps.time("eviction", || ks.evict_s3fifo(Candidates::ALL, &mut rng)));
     }
-    is_fast &= steps.report_and_check_limit("eviction");
     world.deliver_all_frames();
 
-    assert_eq!(steps.time(|| world.0[0].run("FLUSHDB ASYNC")), "+OK|");
-    is_fast &= steps.report_and_check_limit("FLUSHDB at the owner");
-    steps.time(|| world.deliver_all_frames());
-    is_fast &= steps.report_and_check_limit("FLUSHDB at the replica");
+    assert_eq!(steps.time("FLUSHDB at the owner", || world.0[0].run("FLUSHDB ASYNC")), "+OK|");
+    steps.time("FLUSHDB at the replica", || world.deliver_all_frames());
     assert!(world.0[1].content(slot).is_empty());
     assert_eq!(world.0[0].drain_events(), []);
-    assert!(is_fast);
+    steps
 }
 
 /// For each type: the command that adds an element, and further writes. `#` is replaced with a number.
