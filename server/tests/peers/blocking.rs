@@ -69,7 +69,7 @@ fn disconnected_client_gets_no_element() {
 }
 
 #[test]
-fn reader_waits_at_the_owner_for_entries_after_its_first_execution() {
+fn xread_with_dollar_blocks_at_the_owner_and_gets_only_new_entries() {
     let cluster = Cluster::start(2);
     for owner in 0..2 {
         let key = cluster.key_owned_by(owner, 5);

@@ -1,4 +1,4 @@
-//! Numbers out of range, for every argument that is a number.
+//! Extreme and malformed numbers as arguments of many commands.
 
 use super::victim::NodeUnderTest;
 
@@ -153,7 +153,7 @@ fn call_with_each_edge_case(calls: &[&str]) {
 }
 
 #[test]
-fn an_integer_out_of_range_is_refused_or_clamped() {
+fn extreme_number_closes_no_connection_and_causes_no_internal_error() {
     call_with_each_edge_case(&INTEGER_CALL_TEMPLATES);
 }
 

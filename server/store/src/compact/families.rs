@@ -1,8 +1,9 @@
 //! Decides which dictionary compresses a string, and when one is trained.
 //!
-//! A *family* is the strings whose keys share a prefix. Short and long strings form separate families. The first few
-//! families that have a large part of the bytes get a dictionary of their own. All others share one, so the number of
-//! prefixes costs nothing.
+//! A *family* is the strings whose keys have the same *prefix*: their parts between colons, without the last one and
+//! those with a digit. `user:42:cart:items` has `user:cart`. Short and long strings form separate families. The first
+//! few families that have a large part of the bytes get a dictionary of their own. All others share one, so the number
+//! of prefixes costs nothing.
 //!
 //! ```text
 //! no dictionary, or one that fits less than it did ─► sample ─► train on 3/4 ─► try on 1/4 ─┬─ better: replace

@@ -27,7 +27,7 @@ use std::borrow::Cow;
 use self::input::Input;
 use crate::{entry::Value, object::Object, string::StringRef, types::limits::EncodingLimits, util::crc64};
 
-/// The version in the footer: that of Redis 7.2 and Valkey 8.
+/// The RDB version that is written by default: that of Redis 7.2 and Valkey 8.
 const VERSION: u16 = 11;
 /// The RDB version of Redis 5. It suffices for all that is written here, except streams and field deadlines.
 const VERSION_OF_PLAIN_TYPES: u16 = 9;
