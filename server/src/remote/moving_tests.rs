@@ -159,6 +159,8 @@ struct TestEntryNode {
 
 impl TestEntryNode {
     fn new(settings: Settings) -> Self {
+        // Stop this thread's clocks, so that time passes only when a test changes `now`.
+        clock::simulated::set(Some(clock::simulated::Times { unix_ms: clock::unix_ms(), boot_ms: clock::boot_ms() }));
         let node = node(settings);
         let addrs = Addrs { client: addr(), redirect: addr(), replica: addr(), bus: addr(), admin: addr(), tls: None };
         let identity = Identity { id: NodeId(7), generation: 1 };
@@ -166,7 +168,7 @@ impl TestEntryNode {
         node.cluster.routing.set_clustered(true);
         let session = Session::logged_in(node.clients.register(addr(), addr(), -1, 0));
         let worker = Worker::without_sockets(&node);
-        Self { node, session, worker, now: Instant::now() }
+        Self { node, session, worker, now: clock::instant() }
     }
 
     /// An entry node whose client watches `k` at the other node.
