@@ -63,6 +63,9 @@ const DEFERRED_EVICTION_DIVISOR: u64 = 32;
 
 /// Ticks that compression gets to make room before a lowered limit evicts keys.
 const COMPRESSION_GRACE_TICKS: u64 = 10;
+/// The same after an operator has lowered `maxmemory`. The compactor may first have to train a dictionary, and its
+/// thread has a low priority.
+const FIRST_COMPRESSION_GRACE_TICKS: u64 = 100;
 
 /// The most that [`Memory::raise_limit_for_uncompressed_keys`] adds to the limit for copied values that are not
 /// compressed yet.
@@ -143,7 +146,7 @@ impl Memory {
                 limit.finish_lowering();
             }
             self.limit_bytes.store(now, Relaxed);
-            self.grace_ticks.store(COMPRESSION_GRACE_TICKS, Relaxed);
+            self.grace_ticks.store(FIRST_COMPRESSION_GRACE_TICKS, Relaxed);
         }
         let scope = match settings.maxmemory_policy {
             EvictionPolicy::AllKeysS3Fifo => Some(Scope::All),
@@ -364,7 +367,7 @@ impl Memory {
         let next = needed.min(limit.bytes() + UNCOMPRESSED_ALLOWANCE_BYTES_MAX);
         if self.evicts() && next > now && store.savings().values > 0 && !limit.is_capped_by_container() {
             self.limit_bytes.store(next, Relaxed);
-            self.grace_ticks.store(COMPRESSION_GRACE_TICKS, Relaxed);
+            self.grace_ticks.fetch_max(COMPRESSION_GRACE_TICKS, Relaxed);
         }
     }
 
@@ -377,7 +380,7 @@ impl Memory {
         let next = (self.current_usage().dataset_bytes() + margin).max(limit.bytes());
         if next < now {
             self.limit_bytes.store(next, Relaxed);
-            self.grace_ticks.store(COMPRESSION_GRACE_TICKS, Relaxed);
+            self.grace_ticks.fetch_max(COMPRESSION_GRACE_TICKS, Relaxed);
         }
     }
 
@@ -387,6 +390,9 @@ impl Memory {
     pub fn lower_limit(&self) -> bool {
         let mut limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
+        if now <= wanted || limit.is_capped_by_container() {
+            self.grace_ticks.fetch_min(COMPRESSION_GRACE_TICKS, Relaxed);
+        }
         if now <= wanted {
             limit.finish_lowering();
             return false;
@@ -444,4 +450,26 @@ fn evict_one(ks: &mut Keyspace<'_>, settings: &Settings, replica: Option<Identit
         VolatileTtl => (Criterion::Deadline, EVICTION_SAMPLES),
     };
     ks.evict_sampled(candidates, criterion, samples, rng)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lowered_maxmemory_waits_long_for_a_compactor_that_makes_no_progress() {
+        let node = crate::Node::new(Settings::default());
+        let (memory, settings) = (&node.memory, Settings { maxmemory_bytes: 40 << 20, ..Settings::default() });
+        memory.compaction.may_free_memory.store(true, Relaxed);
+        let ticks_until_eviction = || {
+            memory.limit_bytes.store(100 << 20, Relaxed);
+            (0..1000).find(|_| memory.lower_limit())
+        };
+        memory.apply_settings(&node.store, &settings);
+        assert_eq!(ticks_until_eviction(), Some(FIRST_COMPRESSION_GRACE_TICKS));
+
+        memory.apply_settings(&node.store, &settings);
+        assert!(!memory.lower_limit(), "the limit is reached");
+        assert_eq!(ticks_until_eviction(), Some(COMPRESSION_GRACE_TICKS));
+    }
 }
