@@ -14,13 +14,14 @@ use tokio::{
 
 use crate::wire::{Conn, WireError, push_request};
 
-const KEYS: usize = 24;
+/// A fourth node gets none of so many keys once in a million runs.
+const KEYS: usize = 48;
 /// The nodes that the clients are connected to.
 const ENTRY_NODES: [usize; 3] = [0, 1, 2];
 /// The node that is frozen or killed.
 const FAILING_NODE: usize = 2;
 /// The pause between two elements that are pushed while slots move.
-const PUSH_INTERVAL: Duration = Duration::from_millis(100);
+const PUSH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What happens to the cluster while the clients are blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,13 +215,13 @@ async fn await_blocked(cluster: &mut ClusterProcess, waiters: &mut JoinSet<Waite
 
 /// The owner of each key, which is the node whose redirect port accepts it.
 async fn owner_of_each_key(cluster: &mut ClusterProcess) -> Result<Vec<Option<usize>>, WireError> {
-    let mut owner_of_each_key = vec![None; KEYS];
+    let mut owners = vec![None; KEYS];
     for (at, node) in cluster.nodes.iter_mut().enumerate() {
         if !node.is_running() {
             continue;
         }
         let mut conn = Conn::open(node.redirect_addr()).await?;
-        for (key, owner) in keys().zip(&mut owner_of_each_key) {
+        for (key, owner) in keys().zip(&mut owners) {
             match conn.call(&[b"EXISTS", key.as_bytes()]).await {
                 Ok(_) => *owner = Some(at),
                 Err(WireError::Refused(_)) => {}
@@ -228,7 +229,7 @@ async fn owner_of_each_key(cluster: &mut ClusterProcess) -> Result<Vec<Option<us
             }
         }
     }
-    Ok(owner_of_each_key)
+    Ok(owners)
 }
 
 /// For each of `numbers`, pushes the element `key/number` to every key. Uses the connections round-robin.
