@@ -68,7 +68,7 @@ impl Inner {
             }
             Routing::Slot(slot) => self.call_with_retries(cmd, Some(slot), started, deadline).await,
             // INVALIDATE or a flush may take minutes, so give it a connection of its own. A shared connection would
-            // take the long silence for a frozen node, and close.
+            // mistake the long silence for a frozen node, and close.
             Routing::Any
                 if deadline - started > self.config.link.silence_max
                     && cmd.spec().is_some_and(|spec| spec.spread == Spread::AllSlots(Merge::Flushed)) =>

@@ -21,7 +21,7 @@ const VALUE: [u8; 64] = [b'v'; 64];
 /// The clients' results.
 #[derive(Clone, Debug, Default)]
 pub struct FloodStats {
-    /// The number of replies.
+    /// The number of replies that are not errors.
     pub answered: u64,
     /// The number of errors, including broken connections.
     pub errors: u64,

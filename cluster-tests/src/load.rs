@@ -22,7 +22,7 @@ use crate::{
 /// A client's results.
 #[derive(Clone, Debug, Default)]
 pub struct ClientResults {
-    /// The number of replies.
+    /// The number of replies that are not errors.
     pub answered: u64,
     /// The error messages, each with its count.
     pub errors: BTreeMap<String, u64>,

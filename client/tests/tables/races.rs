@@ -44,7 +44,7 @@ impl SharedTestState {
     }
 
     fn random_proxy_action(&self, bytes: &str) -> ProxyAction {
-        // Never disturb a login. Tables would take its failure for an outage, in which they are allowed to serve stale
+        // Never disturb a login. Tables would treat its failure as an outage, in which they are allowed to serve stale
         // values.
         let is_login = ["HELLO", "proto", "NOPERM"].iter().any(|word| bytes.contains(word));
         let fate = match self.random_below(200) {

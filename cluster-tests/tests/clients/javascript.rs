@@ -26,7 +26,7 @@ pub(crate) fn node_js_with(package: &str) -> Option<Command> {
     Some(command)
 }
 
-/// A script that reads every key on request.
+/// A Node.js process that reads all keys of the test at its start, and again for each line on its standard input.
 struct ReaderProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,

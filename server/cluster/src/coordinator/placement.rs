@@ -28,21 +28,21 @@ pub struct Placement {
     nodes: Vec<Identity>,
     runs: Vec<SlotRun>,
     #[serde(skip)]
-    run_of_slot: RunIndexCache,
+    run_of_slot: SlotToRunIndex,
 }
 
 /// A lookup table from slot to its index in `Placement::runs`, built on first use. It is derived data, so it is neither
 /// serialized nor compared.
 #[derive(Clone, Debug, Default)]
-struct RunIndexCache(OnceLock<Box<[u16]>>);
+struct SlotToRunIndex(OnceLock<Box<[u16]>>);
 
-impl PartialEq for RunIndexCache {
+impl PartialEq for SlotToRunIndex {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for RunIndexCache {}
+impl Eq for SlotToRunIndex {}
 
 /// Neighbouring slots with the same nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ impl Placement {
                 _ => runs.push(SlotRun { end, nodes }),
             }
         }
-        Self { number, publisher, nodes: names, runs, run_of_slot: RunIndexCache::default() }
+        Self { number, publisher, nodes: names, runs, run_of_slot: SlotToRunIndex::default() }
     }
 
     /// The sequence number, which grows with each published placement.
@@ -212,9 +212,9 @@ impl Coordinator {
         })
     }
 
-    /// Whether the placement leaves out a live member, so that slots should wait for the next placement. A node that
-    /// was cut off plans without the members that it could not reach, and its placement may have the highest number
-    /// after the partition.
+    /// Whether slots should not move yet, because the placement leaves out a live member. That happens after a
+    /// partition: the newest placement wins, and it may come from a side that could not see all members. The wait ends
+    /// at `awaited_until_ms`.
     pub(super) fn awaits_placement(&self, now_ms: u64) -> bool {
         let Some(placement) = self.placement.as_ref().filter(|_| now_ms < self.publishing.awaited_until_ms) else {
             return false;

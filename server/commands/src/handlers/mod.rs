@@ -8,9 +8,9 @@
 //!
 //! - *Keys.* `ctx.key(args, 1)` returns a key. Use only keys that the command table finds in the arguments, because
 //!   only their shards are locked.
-//! - *Reads.* `ctx.ks.read_string`, `read_object::<Set>` and `read` count as accesses. `peek`, `exists`, `kind` and
+//! - *Reads.* `ctx.ks.read_string`, `read_collection::<Set>` and `read` count as accesses. `peek`, `exists`, `kind` and
 //!   `deadline_ms` do not. All of them hide expired keys.
-//! - *Writes.* `put_string`, `put_object`, `object_mut`, `object_or_insert`, `remove`, `set_deadline` and others delete
+//! - *Writes.* `put_string`, `put_object`, `collection_mut`, `collection_or_insert`, `remove`, `set_deadline` and others delete
 //!   an expired key first. After removing members, call `ctx.ks.remove_if_empty::<List>(&key)`.
 //!   A changed collection is stored when its `CollectionMut` is dropped.
 //! - *Events.* After each change call `ctx.notify_changed(&key, EventClass::LIST, "lpush")`. It also aborts transactions that

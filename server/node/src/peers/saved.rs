@@ -151,7 +151,7 @@ pub async fn keep_file_updated(
         let view = net.view.borrow_and_update().clone();
         if view.live().any(|other| other.info.dir_id == me.dir_id && other.info.identity > me.identity) {
             // A newer member has this node's directory id, so the directory is shared or was copied. Choose a new id,
-            // or the cluster would take that member for a restart of this node.
+            // or the cluster would mistake that member for a restart of this node.
             let dir_id = Some(fastrand::u64(..));
             (me.dir_id, saved.dir_id, written) = (dir_id, dir_id, None);
             net.update_own_info(move |me| me.dir_id = dir_id).await;

@@ -137,7 +137,7 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
             let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::background_at(NOW_MS));
             let key = ks.key(b"{t}list");
             ks.hold_shard(key.shard());
-            assert!(ks.read_object::<List>(&key).unwrap().is_none_or(|list| list.len() > 5900));
+            assert!(ks.read_collection::<List>(&key).unwrap().is_none_or(|list| list.len() > 5900));
         }
         assert_eq!(world.0[0].drain_events(), [(slot, Event::Synced { epoch: 1, to: replica })], "seed {seed}");
         world.assert_same(slot, 0, 1, &format!("seed {seed}"));

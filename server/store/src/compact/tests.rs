@@ -262,7 +262,7 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
         (0..3000).map(user_key_and_value).chain((0..400).map(sized)).all(|(name, value)| get(&mut ks, &name) == value)
     );
     with_key(&mut ks, "hash", |ks, key| {
-        assert_eq!((ks.read_object(key), ks.deadline_ms(key)), (Ok(Some(Cow::Borrowed(&hash))), Some(Some(7))))
+        assert_eq!((ks.read_collection(key), ks.deadline_ms(key)), (Ok(Some(Cow::Borrowed(&hash))), Some(Some(7))))
     });
     assert_eq!(store.savings(), savings);
 }
@@ -293,7 +293,7 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     let is_intact = |ks: &mut Keyspace<'_>, number: usize| {
         let (name, hash) = session_key_and_hash(number);
         with_key(ks, &name, |ks, key| {
-            ks.read_object::<Hash>(key).unwrap().is_some_and(|read| *read == hash && read.encoding() == "hashtable")
+            ks.read_collection::<Hash>(key).unwrap().is_some_and(|read| *read == hash && read.encoding() == "hashtable")
         })
     };
     let usage = |ks: &mut Keyspace<'_>| {
@@ -306,14 +306,14 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     assert!(store.savings().values == 2000 && compression_ratio(&store) > 3.0, "{:?}", store.savings());
     for name in ["session:0", "session:1"] {
         with_key(&mut ks, name, |ks, key| {
-            assert!(ks.object_or_insert::<Hash>(key).unwrap().insert(b"new", b"", 0, &EncodingLimits::default()));
-            assert!(ks.object_or_insert::<Hash>(key).unwrap().remove(b"new", 0));
+            assert!(ks.collection_or_insert::<Hash>(key).unwrap().insert(b"new", b"", 0, &EncodingLimits::default()));
+            assert!(ks.collection_or_insert::<Hash>(key).unwrap().remove(b"new", 0));
         });
     }
     assert!((0..100).all(|_| is_intact(&mut ks, 10) && is_intact(&mut ks, 11)));
     compactor.maintain(TASK, u64::MAX, 3000);
     assert_eq!(store.savings().values, 1998, "hot hashes are plain, and changed ones are not");
-    (0..2000).for_each(|_| with_key(&mut ks, "session:0", |ks, key| drop(ks.object_mut::<Hash>(key))));
+    (0..2000).for_each(|_| with_key(&mut ks, "session:0", |ks, key| drop(ks.collection_mut::<Hash>(key))));
     assert_eq!(store.savings().values, 1997, "a hash with many writes is plain");
     run_compaction_rounds(&mut compactor, TASK, 4..5);
     assert_eq!(store.savings().values, 1998);

@@ -94,9 +94,9 @@ bitflags! {
         const CONTENDED = 1 << 2;
         /// The lease holder has read the key a second time, and got nil again.
         const ASKED_TWICE = 1 << 3;
-        /// A SET has arrived since the last nil reply. So a further SET is not taken for the result of that miss's
-        /// load.
-        const SET_SINCE_NIL = 1 << 4;
+        /// A load has ended since the key's last miss: a value was written, or the lease was released. So the next SET
+        /// is an ordinary write, and not the result of a load.
+        const LOAD_ENDED = 1 << 4;
         /// The origin has no value. `LoadRecord::holder` then stores the time until which this absence is cached.
         const ABSENT = 1 << 5;
         /// The last change happened while a load may have been under way.
@@ -224,7 +224,7 @@ impl LoadRecord {
     /// Whether the next SET is that of a client that has loaded the key.
     #[must_use]
     pub fn expects_set(&self, lease_ms: u32, now: WrappingTime) -> bool {
-        !self.marks.contains(LoadFlags::SET_SINCE_NIL) && self.nil_at.is_within(lease_ms, now)
+        !self.marks.contains(LoadFlags::LOAD_ENDED) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether a GET has returned nil so recently that its client's SET may still come.
@@ -382,8 +382,8 @@ impl LoadRecord {
         if !self.expects_set(LEASE_MS_MAX, now) && self.lease().is_none() {
             self.leased_at = self.leased_at.later_of(now);
         }
-        if self.marks.contains(LoadFlags::SET_SINCE_NIL) {
-            self.marks -= LoadFlags::SET_SINCE_NIL | LoadFlags::WANTS_STRING;
+        if self.marks.contains(LoadFlags::LOAD_ENDED) {
+            self.marks -= LoadFlags::LOAD_ENDED | LoadFlags::WANTS_STRING;
         }
         self.nil_at = self.nil_at.later_of(until);
         if self.change_visible_at.is_after(now) {
@@ -455,7 +455,7 @@ impl LoadRecord {
     /// an update of the origin. The hash may be outdated only if it was deleted during a load, or a load began within
     /// `LAG` after a change.
     pub fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
-        let is_first = !self.marks.contains(LoadFlags::SET_SINCE_NIL) && self.leased_at.is_within(LEASE_MS_MAX, now);
+        let is_first = !self.marks.contains(LoadFlags::LOAD_ENDED) && self.leased_at.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.marks.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;
         let doubt_ms = if may_be_outdated { self.outdated_nil_at.left_ms(times.lease_ms, now) } else { 0 };
         self.invalidate_tokens();
@@ -503,8 +503,7 @@ impl LoadRecord {
 
     fn end_lease(&mut self) -> Option<Lease> {
         let lease = self.lease();
-        self.marks =
-            (self.marks - (LoadFlags::LEASED | LoadFlags::TOKEN | LoadFlags::ABSENT)) | LoadFlags::SET_SINCE_NIL;
+        self.marks = (self.marks - (LoadFlags::LEASED | LoadFlags::TOKEN | LoadFlags::ABSENT)) | LoadFlags::LOAD_ENDED;
         lease
     }
 

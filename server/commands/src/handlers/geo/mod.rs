@@ -62,7 +62,7 @@ fn geoadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `GEOPOS key [member …]`
 fn geopos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let set = ctx.ks.read_object::<ZSet>(&key)?;
+    let set = ctx.ks.read_collection::<ZSet>(&key)?;
     ctx.reply.array(args.len() - 2);
     for member in args.from(2) {
         match set.as_deref().and_then(|set| set.score(member)) {
@@ -76,7 +76,7 @@ fn geopos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `GEOHASH key [member …]`
 fn geohash(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let set = ctx.ks.read_object::<ZSet>(&key)?;
+    let set = ctx.ks.read_collection::<ZSet>(&key)?;
     ctx.reply.array(args.len() - 2);
     for member in args.from(2) {
         match set.as_deref().and_then(|set| set.score(member)) {
@@ -95,7 +95,7 @@ fn geodist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         5 => parse_unit(args, 4)?,
         _ => return Err(CommandError::Syntax),
     };
-    let distance_m = ctx.ks.read_object::<ZSet>(&key)?.and_then(|set| {
+    let distance_m = ctx.ks.read_collection::<ZSet>(&key)?.and_then(|set| {
         let (from, to) = (set.score(args.get(2))?, set.score(args.get(3))?);
         Some(Position::from_score(from).distance_m(Position::from_score(to)))
     });

@@ -64,7 +64,7 @@ struct FoundMember<'s> {
 
 fn run_search(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: SearchCommand) -> CommandResult {
     let source = ctx.key(args, form.source_key_index());
-    let set = ctx.ks.read_object::<ZSet>(&source)?;
+    let set = ctx.ks.read_collection::<ZSet>(&source)?;
     let wanted = SearchArgs::parse(args, form, set.as_deref())?;
     let places = set.as_deref().map(|set| find_members(set, &wanted)).unwrap_or_default();
     let Some(destination_at) = wanted.destination_at else {
@@ -208,9 +208,9 @@ enum DistanceOrder {
 /// The parsed arguments of a search.
 #[derive(Clone, Debug)]
 struct SearchArgs {
-    /// `None` if the centre is a member of a key that does not exist.
+    /// `None` with `BYPOLYGON`, or if the centre is a member of a key that does not exist.
     center: Option<Position>,
-    /// `None` if the key of GEORADIUSBYMEMBER does not exist.
+    /// `None` with `BYPOLYGON`, or if the key of GEORADIUSBYMEMBER does not exist.
     shape: Option<Shape>,
     /// The area of `BYPOLYGON`, which replaces centre and shape.
     polygon: Option<Polygon>,
@@ -224,7 +224,7 @@ struct SearchArgs {
     count: usize,
     /// `ANY`: stop at the first `count` matches, which need not be the nearest.
     any: bool,
-    /// Index of the key that stores the result.
+    /// The index of the argument that names the key for the result.
     destination_at: Option<usize>,
     /// Whether distances are stored as scores.
     stores_distance: bool,
@@ -271,7 +271,7 @@ struct SearchArgsParser<'p, 'a> {
     args: &'p Args<'a>,
     form: SearchCommand,
     set: Option<&'p ZSet>,
-    /// The next argument. Methods that read an option's values leave it at the last of them.
+    /// The index of the argument that is being parsed. After an option with values, it is that of the last value.
     at: usize,
     center_kind: Option<CenterKind>,
     found: SearchArgs,

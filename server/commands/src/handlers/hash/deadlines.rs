@@ -200,7 +200,7 @@ fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) ->
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let fields = FieldArgs::parse(args, 2, 1, CommandError::Syntax)?;
-    let hash = ctx.ks.read_object::<Hash>(&key)?;
+    let hash = ctx.ks.read_collection::<Hash>(&key)?;
     ctx.reply.array(fields.len());
     for field in fields.names() {
         ctx.reply.integer(match hash.as_deref().map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now_ms)) {

@@ -24,7 +24,7 @@ use crate::handlers::{
 pub(super) fn hget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let hash = ctx.ks.read_object::<Hash>(&key)?;
+    let hash = ctx.ks.read_collection::<Hash>(&key)?;
     let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now_ms));
     reply_field(ctx.ks, &mut ctx.reply, value);
     Ok(())
@@ -41,7 +41,7 @@ fn reply_field(ks: &Keyspace<'_>, reply: &mut ReplyWriter<'_>, value: Option<&[u
 pub(super) fn hmget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let hash = ctx.ks.read_object::<Hash>(&key)?;
+    let hash = ctx.ks.read_collection::<Hash>(&key)?;
     let fields = args.from(2);
     ctx.reply.array(fields.len());
     for field in fields {
@@ -54,7 +54,7 @@ pub(super) fn hmget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hexists(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let exists = ctx.ks.read_object::<Hash>(&key)?.is_some_and(|hash| hash.contains(args.get(2), now_ms));
+    let exists = ctx.ks.read_collection::<Hash>(&key)?.is_some_and(|hash| hash.contains(args.get(2), now_ms));
     ctx.reply.integer(exists.into());
     Ok(())
 }
@@ -63,7 +63,7 @@ pub(super) fn hexists(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let hash = ctx.ks.read_object::<Hash>(&key)?;
+    let hash = ctx.ks.read_collection::<Hash>(&key)?;
     let value = hash.as_deref().and_then(|hash| hash.get(args.get(2), now_ms));
     ctx.reply.count(value.map_or(0, <[u8]>::len));
     Ok(())
@@ -72,7 +72,7 @@ pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HLEN key`: as in Redis and Valkey, an expired field counts until it is removed. So HLEN is O(1).
 pub(super) fn hlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_object::<Hash>(&key)?.as_deref().map_or(0, Hash::total_len);
+    let len = ctx.ks.read_collection::<Hash>(&key)?.as_deref().map_or(0, Hash::total_len);
     ctx.reply.count(len);
     Ok(())
 }
@@ -81,7 +81,7 @@ pub(super) fn hlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hgetall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let Some(hash) = ctx.ks.read_object::<Hash>(&key)? else {
+    let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         ctx.reply.map(0);
         return Ok(());
     };
@@ -97,7 +97,7 @@ pub(super) fn hgetall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let Some(hash) = ctx.ks.read_object::<Hash>(&key)? else {
+    let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
@@ -110,7 +110,7 @@ pub(super) fn hkeys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hvals(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let Some(hash) = ctx.ks.read_object::<Hash>(&key)? else {
+    let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
@@ -288,7 +288,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let key = ctx.key(args, 1);
     if args.len() == 2 {
         let now_ms = ctx.now_ms();
-        let hash = ctx.ks.read_object::<Hash>(&key)?;
+        let hash = ctx.ks.read_collection::<Hash>(&key)?;
         let drawn = hash.as_deref().and_then(|hash| hash.random(ctx.rng, now_ms));
         ctx.reply.optional_bulk(drawn.map(|(field, _)| field));
         return Ok(());
@@ -308,7 +308,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 /// Writes `count` distinct fields, or `|count|` fields with repetitions if it is negative.
 fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_values: bool) -> CommandResult {
     let now_ms = ctx.now_ms();
-    let Some(hash) = ctx.ks.read_object::<Hash>(key)?.filter(|hash| hash.len(now_ms) > 0) else {
+    let Some(hash) = ctx.ks.read_collection::<Hash>(key)?.filter(|hash| hash.len(now_ms) > 0) else {
         ctx.reply.array(0);
         return Ok(());
     };
@@ -359,7 +359,7 @@ pub(super) fn hscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args, 2)?;
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
-    let Some(hash) = ctx.ks.read_object::<Hash>(&key)? else {
+    let Some(hash) = ctx.ks.read_collection::<Hash>(&key)? else {
         scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };

@@ -60,11 +60,11 @@ fn edit_hash<R>(
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<Option<R>, WrongType> {
-    let Some(mut hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
+    let Some(mut hash) = ks.collection_mut::<Hash>(key)? else { return Ok(None) };
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(&mut hash))) };
     drop(hash);
     remove_expired_fields(ks, key, names, earliest_ms);
-    let Some(mut hash) = ks.object_mut::<Hash>(key)? else { return Ok(None) };
+    let Some(mut hash) = ks.collection_mut::<Hash>(key)? else { return Ok(None) };
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
     drop(hash);
@@ -82,11 +82,11 @@ fn edit_or_insert_hash<R>(
     names: impl IntoIterator<Item = impl AsRef<[u8]>>,
     change: impl FnOnce(&mut Hash) -> R,
 ) -> Result<R, WrongType> {
-    let mut hash = ks.object_or_insert::<Hash>(key)?;
+    let mut hash = ks.collection_or_insert::<Hash>(key)?;
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(&mut hash)) };
     drop(hash);
     remove_expired_fields(ks, key, names, earliest_ms);
-    let mut hash = ks.object_or_insert::<Hash>(key)?;
+    let mut hash = ks.collection_or_insert::<Hash>(key)?;
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
     drop(hash);

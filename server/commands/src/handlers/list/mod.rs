@@ -134,7 +134,7 @@ fn rpushx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 #[inline]
 fn push(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let key = ctx.key(args, 1);
-    let mut list = ctx.ks.object_or_insert::<List>(&key)?;
+    let mut list = ctx.ks.collection_or_insert::<List>(&key)?;
     for element in args.from(2) {
         end.push(&mut list, element, &ctx.settings.encoding);
     }
@@ -147,7 +147,7 @@ fn push(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
 
 fn push_to_existing(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let key = ctx.key(args, 1);
-    if !ctx.ks.has_object::<List>(&key)? {
+    if !ctx.ks.has_collection::<List>(&key)? {
         ctx.reply.integer(0);
         return Ok(());
     }
@@ -174,7 +174,7 @@ fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
 /// `LLEN key`
 fn llen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_object::<List>(&key)?.as_deref().map_or(0, List::len);
+    let len = ctx.ks.read_collection::<List>(&key)?.as_deref().map_or(0, List::len);
     ctx.reply.count(len);
     Ok(())
 }
@@ -182,7 +182,7 @@ fn llen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `LINDEX key index`
 fn lindex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let Some(list) = ctx.ks.read_object::<List>(&key)? else {
+    let Some(list) = ctx.ks.read_collection::<List>(&key)? else {
         ctx.reply.null();
         return Ok(());
     };
@@ -195,7 +195,7 @@ fn lindex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn lrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (start, stop) = (args.integer(2)?, args.integer(3)?);
     let key = ctx.key(args, 1);
-    let Some(list) = ctx.ks.read_object::<List>(&key)? else {
+    let Some(list) = ctx.ks.read_collection::<List>(&key)? else {
         ctx.reply.raw(shared::EMPTY_ARRAY);
         return Ok(());
     };
@@ -211,7 +211,7 @@ fn lrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn lpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (query, wants_array) = parse_lpos_options(args)?;
     let key = ctx.key(args, 1);
-    let found = match ctx.ks.read_object::<List>(&key)? {
+    let found = match ctx.ks.read_collection::<List>(&key)? {
         Some(list) => list.positions(args.get(2), query),
         None => Vec::new(),
     };
@@ -262,7 +262,7 @@ fn parse_lpos_options(args: &Args<'_>) -> Result<(PositionQuery, bool), CommandE
 /// `LSET key index element`
 fn lset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let mut list = ctx.ks.object_mut::<List>(&key)?.ok_or(CommandError::NoSuchKey)?;
+    let mut list = ctx.ks.collection_mut::<List>(&key)?.ok_or(CommandError::NoSuchKey)?;
     let index = resolve_index(args.integer(2)?, list.len()).ok_or(CommandError::IndexOutOfRange)?;
     if !list.set(index, args.get(3), &ctx.settings.encoding) {
         return Err(CommandError::IndexOutOfRange);
@@ -280,7 +280,7 @@ fn linsert(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let key = ctx.key(args, 1);
-    let Some(mut list) = ctx.ks.object_mut::<List>(&key)? else {
+    let Some(mut list) = ctx.ks.collection_mut::<List>(&key)? else {
         ctx.reply.integer(0);
         return Ok(());
     };
@@ -299,7 +299,7 @@ fn linsert(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn lrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let count = args.signed_count(2)?;
     let key = ctx.key(args, 1);
-    let removed = match ctx.ks.object_mut::<List>(&key)? {
+    let removed = match ctx.ks.collection_mut::<List>(&key)? {
         Some(mut list) => list.remove(count, args.get(3), &ctx.settings.encoding),
         None => 0,
     };
@@ -315,7 +315,7 @@ fn lrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn ltrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (start, stop) = (args.integer(2)?, args.integer(3)?);
     let key = ctx.key(args, 1);
-    let Some(mut list) = ctx.ks.object_mut::<List>(&key)? else {
+    let Some(mut list) = ctx.ks.collection_mut::<List>(&key)? else {
         ctx.reply.ok();
         return Ok(());
     };

@@ -37,7 +37,7 @@ fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     match count {
         None if pop_one(ctx, &key, end)? => {}
         None => ctx.reply.null(),
-        Some(_) if !ctx.ks.has_object::<List>(&key)? => ctx.reply.null_array(),
+        Some(_) if !ctx.ks.has_collection::<List>(&key)? => ctx.reply.null_array(),
         Some(0) => ctx.reply.raw(shared::EMPTY_ARRAY),
         Some(count) => drop(pop_many(ctx, &key, end, usize::try_from(count).unwrap_or(usize::MAX))?),
     }
@@ -46,7 +46,7 @@ fn pop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
 
 /// Pops an element into the reply. Returns `false`, and writes nothing, if there is none.
 fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd) -> Result<bool, CommandError> {
-    let Some(mut list) = ctx.ks.object_mut::<List>(key)? else { return Ok(false) };
+    let Some(mut list) = ctx.ks.collection_mut::<List>(key)? else { return Ok(false) };
     let Some(element) = end.peek(&list) else { return Ok(false) };
     ctx.reply.bulk(element);
     end.drop_from(&mut list, 1, &ctx.settings.encoding);
@@ -58,7 +58,7 @@ fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd) -> Result<bool, C
 
 /// Pops up to `count` elements into the reply, as an array, and returns their number. If it is 0, nothing was written.
 fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd, count: usize) -> Result<usize, CommandError> {
-    let Some(mut list) = ctx.ks.object_mut::<List>(key)? else { return Ok(0) };
+    let Some(mut list) = ctx.ks.collection_mut::<List>(key)? else { return Ok(0) };
     let count = count.min(list.len());
     ctx.reply.array(count);
     match end {
@@ -125,7 +125,7 @@ impl<'a> LmpopArgs<'a> {
     ) -> Result<bool, CommandError> {
         for index in self.keys {
             let key = ctx.key(&self.args, index);
-            if !ctx.ks.has_object::<List>(&key)? || !may_pop(ctx, &key) {
+            if !ctx.ks.has_collection::<List>(&key)? || !may_pop(ctx, &key) {
                 continue;
             }
             ctx.reply.array(2);
@@ -182,7 +182,7 @@ fn move_element(
     to: ListEnd,
 ) -> Result<bool, CommandError> {
     let has_other_type = ctx.ks.kind(destination).is_some_and(|kind| kind != Kind::List);
-    let Some(mut list) = ctx.ks.object_mut::<List>(source)? else { return Ok(false) };
+    let Some(mut list) = ctx.ks.collection_mut::<List>(source)? else { return Ok(false) };
     let Some(element) = from.peek(&list).map(ByteStr::new) else { return Ok(false) };
     if has_other_type {
         return Err(WrongType.into());
@@ -192,7 +192,7 @@ fn move_element(
     // Do not delete an emptied source that is also the destination: the element is pushed back below.
     let was_last = list.is_empty() && source.bytes != destination.bytes;
     drop(list);
-    to.push(&mut *ctx.ks.object_or_insert::<List>(destination)?, element.as_bytes(), limits);
+    to.push(&mut *ctx.ks.collection_or_insert::<List>(destination)?, element.as_bytes(), limits);
     ctx.reply.bulk(element.as_bytes());
     ctx.notify_changed(destination, EventClass::LIST, to.push_event());
     if was_last {
@@ -239,7 +239,7 @@ fn pop_or_block(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> Command
     let timeout_ms = timeout::parse_seconds_timeout_ms(args, keys.end, ctx.now_ms())?;
     for index in keys.clone() {
         let key = ctx.key(args, index);
-        if !ctx.ks.has_object::<List>(&key)? || ctx.must_yield_to_earlier_waiters(&key) {
+        if !ctx.ks.has_collection::<List>(&key)? || ctx.must_yield_to_earlier_waiters(&key) {
             continue;
         }
         ctx.reply.array(2);
@@ -284,7 +284,7 @@ fn move_or_block(
     timeout_ms: Option<u64>,
 ) -> CommandResult {
     let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
-    let is_there = ctx.ks.has_object::<List>(&source)?;
+    let is_there = ctx.ks.has_collection::<List>(&source)?;
     if is_there && !ctx.must_yield_to_earlier_waiters(&source) && move_element(ctx, &source, &destination, from, to)? {
         return Ok(());
     }

@@ -45,7 +45,7 @@ pub(super) const HANDLERS: HandlerList = &[
 /// `SADD key member [member …]`
 fn sadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let mut set = ctx.ks.object_or_insert::<Set>(&key)?;
+    let mut set = ctx.ks.collection_or_insert::<Set>(&key)?;
     let mut added = 0;
     for member in args.from(2) {
         added += usize::from(set.add(member, &ctx.settings.encoding));
@@ -63,7 +63,7 @@ fn srem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut removed = 0;
     let mut is_empty = false;
-    if let Some(mut set) = ctx.ks.object_mut::<Set>(&key)? {
+    if let Some(mut set) = ctx.ks.collection_mut::<Set>(&key)? {
         for member in args.from(2) {
             removed += usize::from(set.remove(member));
         }
@@ -89,7 +89,7 @@ fn sismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let key = ctx.key(args, 1);
-    let set = ctx.ks.read_object::<Set>(&key)?;
+    let set = ctx.ks.read_collection::<Set>(&key)?;
     ctx.reply.integer(set.as_deref().map_or(if_missing, |set| set.contains(args.get(2)).into()));
     Ok(())
 }
@@ -97,7 +97,7 @@ fn sismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SMISMEMBER key member [member …]`
 fn smismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let set = ctx.ks.read_object::<Set>(&key)?;
+    let set = ctx.ks.read_collection::<Set>(&key)?;
     let members = args.from(2);
     ctx.reply.array(members.len());
     for member in members {
@@ -109,7 +109,7 @@ fn smismember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SCARD key`
 fn scard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_object::<Set>(&key)?.as_deref().map_or(0, Set::len);
+    let len = ctx.ks.read_collection::<Set>(&key)?.as_deref().map_or(0, Set::len);
     ctx.reply.count(len);
     Ok(())
 }
@@ -117,7 +117,7 @@ fn scard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SMEMBERS key`
 fn smembers(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let Some(set) = ctx.ks.read_object::<Set>(&key)? else {
+    let Some(set) = ctx.ks.read_collection::<Set>(&key)? else {
         ctx.reply.set(0);
         return Ok(());
     };
@@ -131,12 +131,12 @@ fn smembers(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `SMOVE source destination member`
 fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (source, destination, member) = (ctx.key(args, 1), ctx.key(args, 2), args.get(3));
-    if !ctx.ks.has_object::<Set>(&source)? {
+    if !ctx.ks.has_collection::<Set>(&source)? {
         ctx.reply.integer(0);
         return Ok(());
     }
     if source.bytes == destination.bytes {
-        let is_member = ctx.ks.object_mut::<Set>(&source)?.is_some_and(|set| set.contains(member));
+        let is_member = ctx.ks.collection_mut::<Set>(&source)?.is_some_and(|set| set.contains(member));
         ctx.reply.integer(is_member.into());
         return Ok(());
     }
@@ -144,13 +144,13 @@ fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(WrongType.into());
     }
     ctx.check_kept_memory_for_move(&source, ctx.session.db, destination.bytes, Some(member))?;
-    if !ctx.ks.object_mut::<Set>(&source)?.is_some_and(|mut set| set.remove(member)) {
+    if !ctx.ks.collection_mut::<Set>(&source)?.is_some_and(|mut set| set.remove(member)) {
         ctx.reply.integer(0);
         return Ok(());
     }
     ctx.notify_changed(&source, EventClass::SET, "srem");
     ctx.ks.remove_if_empty::<Set>(&source);
-    if ctx.ks.object_or_insert::<Set>(&destination)?.add(member, &ctx.settings.encoding) {
+    if ctx.ks.collection_or_insert::<Set>(&destination)?.add(member, &ctx.settings.encoding) {
         ctx.notify_changed(&destination, EventClass::SET, "sadd");
     }
     if source.slot != destination.slot {
@@ -175,7 +175,7 @@ fn spop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
-    let Some(member) = ctx.ks.object_mut::<Set>(key)?.and_then(|mut set| set.pop_random(ctx.rng)) else {
+    let Some(member) = ctx.ks.collection_mut::<Set>(key)?.and_then(|mut set| set.pop_random(ctx.rng)) else {
         ctx.reply.null();
         return Ok(());
     };
@@ -188,7 +188,7 @@ fn pop_one(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> CommandResult {
 
 fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult {
     let wants_effect = ctx.ks.records_effects();
-    let Some(mut set) = ctx.ks.object_mut::<Set>(key)?.filter(|_| count > 0) else {
+    let Some(mut set) = ctx.ks.collection_mut::<Set>(key)?.filter(|_| count > 0) else {
         ctx.reply.set(0);
         return Ok(());
     };
@@ -228,7 +228,7 @@ fn srandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     match args.len() {
         2 => {
-            match ctx.ks.read_object::<Set>(&key)?.as_deref().and_then(|set| set.random(ctx.rng)) {
+            match ctx.ks.read_collection::<Set>(&key)?.as_deref().and_then(|set| set.random(ctx.rng)) {
                 Some(item) => reply_item(&mut ctx.reply, item),
                 None => ctx.reply.null(),
             }
@@ -241,7 +241,7 @@ fn srandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Writes `count` distinct members, or `|count|` members with repetitions if it is negative.
 fn reply_random_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> CommandResult {
-    let Some(set) = ctx.ks.read_object::<Set>(key)? else {
+    let Some(set) = ctx.ks.read_collection::<Set>(key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
@@ -268,7 +268,7 @@ fn reply_random_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> Com
 fn sscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let cursor = scan_args::parse_cursor(args, 2)?;
     let key = ctx.key(args, 1);
-    let Some(set) = ctx.ks.read_object::<Set>(&key)? else {
+    let Some(set) = ctx.ks.read_collection::<Set>(&key)? else {
         scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };

@@ -67,7 +67,7 @@ pub(super) fn my_id(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// `CLUSTER MYSHARDID`: the node's id with a different suffix, so that a shard id is never taken for a node id.
+/// `CLUSTER MYSHARDID`: the node's id with a different suffix, so that a shard id is never equal to a node id.
 pub(super) fn my_shard_id(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     ctx.reply.bulk(format!("{:032x}00000001", ctx.node.cluster.identity.id.0).as_bytes());
     Ok(())

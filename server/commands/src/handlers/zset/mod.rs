@@ -175,7 +175,7 @@ fn zset_to_add_to<'k, 's>(
     key: &'k Key<'k>,
     options: AddOptions,
 ) -> Result<Option<CollectionMut<'k, 's, ZSet>>, CommandError> {
-    Ok(if options.contains(AddOptions::XX) { ks.object_mut(key)? } else { Some(ks.object_or_insert(key)?) })
+    Ok(if options.contains(AddOptions::XX) { ks.collection_mut(key)? } else { Some(ks.collection_or_insert(key)?) })
 }
 
 /// Adds or updates the members in `entries`, which must not be empty. Replies with the number of new members, plus the
@@ -254,7 +254,7 @@ fn remove_members(
     event: &str,
     remove: impl FnOnce(&mut ZSet) -> usize,
 ) -> CommandResult {
-    let (removed, is_empty) = match ctx.ks.object_mut::<ZSet>(key)? {
+    let (removed, is_empty) = match ctx.ks.collection_mut::<ZSet>(key)? {
         Some(mut set) => (remove(&mut set), set.is_empty()),
         None => (0, false),
     };
@@ -272,14 +272,14 @@ fn remove_members(
 /// `ZCARD key`
 fn zcard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    ctx.reply.count(ctx.ks.read_object::<ZSet>(&key)?.as_deref().map_or(0, ZSet::len));
+    ctx.reply.count(ctx.ks.read_collection::<ZSet>(&key)?.as_deref().map_or(0, ZSet::len));
     Ok(())
 }
 
 /// `ZSCORE key member`
 fn zscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    match ctx.ks.read_object::<ZSet>(&key)?.and_then(|set| set.score(args.get(2))) {
+    match ctx.ks.read_collection::<ZSet>(&key)?.and_then(|set| set.score(args.get(2))) {
         Some(score) => ctx.reply.double(score),
         None => ctx.reply.null(),
     }
@@ -289,7 +289,7 @@ fn zscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `ZMSCORE key member [member …]`
 fn zmscore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let set = ctx.ks.read_object::<ZSet>(&key)?;
+    let set = ctx.ks.read_collection::<ZSet>(&key)?;
     ctx.reply.array(args.len() - 2);
     for member in args.from(2) {
         match set.as_deref().and_then(|set| set.score(member)) {
@@ -319,7 +319,7 @@ fn reply_rank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reverse: bool) -> CommandR
     if with_score && !args.is(3, "withscore") {
         return Err(CommandError::Syntax);
     }
-    let found = ctx.ks.read_object::<ZSet>(&key)?.and_then(|set| set.rank(args.get(2), reverse));
+    let found = ctx.ks.read_collection::<ZSet>(&key)?.and_then(|set| set.rank(args.get(2), reverse));
     match found {
         Some((rank, score)) if with_score => {
             ctx.reply.array(2);
@@ -337,7 +337,7 @@ fn reply_rank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reverse: bool) -> CommandR
 fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     if args.len() == 2 {
-        let set = ctx.ks.read_object::<ZSet>(&key)?;
+        let set = ctx.ks.read_collection::<ZSet>(&key)?;
         let member = set.as_deref().and_then(|set| set.random(ctx.rng));
         ctx.reply.optional_bulk(member.map(|(member, _)| member));
         return Ok(());
@@ -356,7 +356,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if with_scores && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(CommandError::coded("ERR value is out of range"));
     }
-    let Some(set) = ctx.ks.read_object::<ZSet>(&key)? else {
+    let Some(set) = ctx.ks.read_collection::<ZSet>(&key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
@@ -389,7 +389,7 @@ fn estimated_reply_bytes(set: &ZSet, members: usize) -> usize {
 fn zscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let cursor = scan_args::parse_cursor(args, 2)?;
-    let set = ctx.ks.read_object::<ZSet>(&key)?;
+    let set = ctx.ks.read_collection::<ZSet>(&key)?;
     let Some(set) = set else {
         scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());

@@ -88,7 +88,7 @@ impl PopRequest {
     /// Pops from the key and writes the reply. Returns `false`, and writes nothing, if there is no such key.
     fn run(self, ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
         let recording = ctx.ks.records_effects();
-        let Some(mut set) = ctx.ks.object_mut::<ZSet>(key)? else { return Ok(false) };
+        let Some(mut set) = ctx.ks.collection_mut::<ZSet>(key)? else { return Ok(false) };
         let count = self.count.min(set.len());
         self.form.write_header(&mut ctx.reply, key.bytes, count);
         let mut popped: Vec<Vec<u8>> = Vec::new();

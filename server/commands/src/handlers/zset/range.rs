@@ -190,7 +190,7 @@ pub(super) fn zrevrangebylex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandR
 fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: RangeCommandSyntax) -> CommandResult {
     let key = ctx.key(args, 1);
     let query = form.parse(args)?;
-    match ctx.ks.read_object::<ZSet>(&key)? {
+    match ctx.ks.read_collection::<ZSet>(&key)? {
         Some(set) => reply_members(&mut ctx.reply, query.select(&set), query.with_scores),
         None => ctx.reply.array(0),
     }
@@ -203,7 +203,7 @@ pub(super) fn zrangestore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
     let query = RangeCommandSyntax { source_at: 2, by: None, reverse: None, may_have_scores: false }.parse(args)?;
     let limits = &ctx.settings.encoding;
     let mut stored = ZSet::new();
-    if let Some(set) = ctx.ks.read_object::<ZSet>(&source)? {
+    if let Some(set) = ctx.ks.read_collection::<ZSet>(&source)? {
         for (member, score) in set.range(query.ranks(&set), false) {
             stored.insert(member, score, limits);
         }
@@ -225,7 +225,7 @@ pub(super) fn zlexcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult
 fn reply_count_in_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, by: RangeKind) -> CommandResult {
     let key = ctx.key(args, 1);
     let bounds = Bounds::parse(by, args, 2, 3)?;
-    let set = ctx.ks.read_object::<ZSet>(&key)?;
+    let set = ctx.ks.read_collection::<ZSet>(&key)?;
     ctx.reply.count(set.as_deref().map_or(0, |set| bounds.ranks(set, false).len()));
     Ok(())
 }

@@ -88,7 +88,7 @@ impl<'s> Keyspace<'s> {
     /// # Errors
     /// The key holds another type.
     #[inline]
-    pub fn read_object<T: CollectionType + Flatten + Clone>(
+    pub fn read_collection<T: CollectionType + Flatten + Clone>(
         &self,
         key: &Key<'_>,
     ) -> Result<Option<Cow<'_, T>>, WrongType> {
@@ -100,7 +100,7 @@ impl<'s> Keyspace<'s> {
     ///
     /// # Errors
     /// The key holds another type.
-    pub fn has_object<T: CollectionType>(&mut self, key: &Key<'_>) -> Result<bool, WrongType> {
+    pub fn has_collection<T: CollectionType>(&mut self, key: &Key<'_>) -> Result<bool, WrongType> {
         let Some(place) = self.locate_and_touch(key) else { return Ok(false) };
         if self.db_mut(key).table.entry(place).value().kind() == T::KIND { Ok(true) } else { Err(WrongType) }
     }
@@ -112,7 +112,7 @@ impl<'s> Keyspace<'s> {
     /// # Errors
     /// The key holds another type.
     #[inline]
-    pub fn object_mut<T: CollectionType + Flatten>(
+    pub fn collection_mut<T: CollectionType + Flatten>(
         &mut self,
         key: &Key<'_>,
     ) -> Result<Option<CollectionMut<'_, 's, T>>, WrongType> {
@@ -126,7 +126,7 @@ impl<'s> Keyspace<'s> {
     /// # Errors
     /// The key holds another type.
     #[inline]
-    pub fn object_or_insert<'a, T: CollectionType + Flatten>(
+    pub fn collection_or_insert<'a, T: CollectionType + Flatten>(
         &'a mut self,
         key: &'a Key<'a>,
     ) -> Result<CollectionMut<'a, 's, T>, WrongType> {

@@ -44,7 +44,7 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
         let mut deadline_ms = None;
         for (at, step) in steps.iter().enumerate() {
             apply(&mut twin, step, &limits);
-            apply(&mut *ks.object_or_insert::<T>(key).unwrap(), step, &limits);
+            apply(&mut *ks.collection_or_insert::<T>(key).unwrap(), step, &limits);
             assert_eq!(ks.remove_if_empty::<T>(key), twin.is_empty());
             if twin.is_empty() {
                 (twin, deadline_ms) = (T::default(), None);
@@ -59,7 +59,7 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
             }
             let (value, object) = (ks.peek(key).unwrap().value(), twin.clone().into_object());
             assert_eq!(
-                (ks.read_object::<T>(key).unwrap().as_deref(), ks.deadline_ms(key)),
+                (ks.read_collection::<T>(key).unwrap().as_deref(), ks.deadline_ms(key)),
                 (Some(&twin), Some(deadline_ms))
             );
             assert_eq!(rdb::dump_for_replica(value), rdb::dump_for_replica(Value::Object(&object)));
@@ -115,10 +115,10 @@ proptest! {
 fn flat_collection_is_never_taken_for_a_string() {
     for len in [5, 1024] {
         with_locked_empty_key(|ks, key| {
-            ks.object_or_insert::<Hash>(key).unwrap().insert(b"f", &vec![b'v'; len], 0, &EncodingLimits::default());
+            ks.collection_or_insert::<Hash>(key).unwrap().insert(b"f", &vec![b'v'; len], 0, &EncodingLimits::default());
             let form = ks.peek(key).unwrap().stored_representation().as_bytes().expect("it is flat").into_owned();
             assert!(ks.read_string(key).is_err() && ks.string_bytes_mut(key).is_err());
-            assert!(ks.resize_string(key, form.len()).is_err() && ks.object_mut::<Set>(key).is_err());
+            assert!(ks.resize_string(key, form.len()).is_err() && ks.collection_mut::<Set>(key).is_err());
             ks.put_string(key, &form, Ttl::Clear);
             assert_eq!(ks.read_bytes(key), Ok(Some(form.into())));
         });
@@ -130,9 +130,9 @@ fn pop_leaves_room_for_the_next_push() {
     with_locked_empty_key(|ks, key| {
         let limits = EncodingLimits::default();
         let len = |ks: &Keyspace<'_>| ks.peek(key).filter(|entry| !entry.is_compressed()).map(EntryRef::memory_usage);
-        (0..3).for_each(|_| ks.object_or_insert::<List>(key).unwrap().push_front(&[b'v'; 40], &limits));
+        (0..3).for_each(|_| ks.collection_or_insert::<List>(key).unwrap().push_front(&[b'v'; 40], &limits));
         let before = len(ks);
-        ks.object_or_insert::<List>(key).unwrap().drop_back(1, &limits);
+        ks.collection_or_insert::<List>(key).unwrap().drop_back(1, &limits);
         assert_eq!(len(ks), before);
     });
 }
