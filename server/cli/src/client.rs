@@ -184,7 +184,7 @@ impl Client {
     ///
     /// # Errors
     /// If no attempt succeeds, the error from connecting to `target`.
-    pub fn connect_or_find_demo(target: &Target) -> Result<(Self, Target), ClientError> {
+    pub(crate) fn connect_or_find_demo(target: &Target) -> Result<(Self, Target), ClientError> {
         let connect = |target: Target| Self::connect(&target).map(|client| (client, target));
         connect(target.clone()).or_else(|error| match target.is_default && error.is_unreachable() {
             true => (DEMO_PORT..DEMO_PORT + 3).find_map(|port| connect(Target::of_demo(port)).ok()).ok_or(error),

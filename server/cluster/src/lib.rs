@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`member`] | members, and the view of them that a node has |
 //! | [`membership`] | gossip: which nodes are members, and whether they are alive |
-//! | [`ring`] | the order in which each slot prefers the nodes |
+//! | `ring` | the order in which each slot prefers the nodes |
 //! | [`placement`] | which nodes should own and replicate each slot |
 //! | [`table`] | the slot table: rows, which of two wins, and how tables are compared |
 //! | [`ownership`] | the protocol for one slot: failover, handoff, and two owners after a partition |
@@ -24,7 +24,7 @@ pub mod ownership;
 pub mod placement;
 pub mod proof;
 pub mod restart;
-pub mod ring;
+mod ring;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulation;
 pub mod storage;

@@ -58,7 +58,7 @@ impl SecretFile {
 
     /// Whether `secret` is a line of the file.
     #[must_use]
-    pub fn contains_secret(&self, secret: &str) -> bool {
+    pub(crate) fn contains_secret(&self, secret: &str) -> bool {
         self.secret.lines().any(|line| line == secret)
     }
 }

@@ -54,7 +54,7 @@ impl EvictionPolicy {
     }
 
     /// Every policy with its name, as `maxmemory-policy` has it.
-    pub const ALL_WITH_NAMES: [(Self, &'static str); 10] = [
+    pub(crate) const ALL_WITH_NAMES: [(Self, &'static str); 10] = [
         (Self::AllKeysS3Fifo, "allkeys-s3fifo"),
         (Self::VolatileS3Fifo, "volatile-s3fifo"),
         (Self::AllKeysLru, "allkeys-lru"),

@@ -382,7 +382,7 @@ impl Replication {
 
     /// The peers that have acknowledged nothing for some seconds.
     #[must_use]
-    pub fn unreachable_peers(&self) -> Vec<Identity> {
+    pub(crate) fn unreachable_peers(&self) -> Vec<Identity> {
         let reach = self.reach.lock();
         reach
             .0

@@ -128,7 +128,7 @@ impl Keyspace<'_> {
     }
 
     /// The size of a database, for the slots that this node owns.
-    pub fn db_size(&mut self, db: usize) -> DbSize {
+    pub(crate) fn db_size(&mut self, db: usize) -> DbSize {
         let mut size = DbSize::default();
         self.for_each_shard_of(Some(db), |_, shard| {
             if let Some(db) = shard.db(db) {

@@ -13,7 +13,7 @@
 //! A string of up to [`EMBEDDED_LEN_MAX`] bytes is embedded. So a lookup loads one cache line for the bucket and one or
 //! two for the entry.
 //!
-//! A small collection is [flat](crate::types::flat): its bytes are embedded, split or compressed like those of a string.
+//! A small collection is flat: its bytes are embedded, split or compressed like those of a string.
 //! Only the shape in the header distinguishes it from one.
 //!
 //! Blocks have exactly the allocator's size classes, so a value can change its length in place within its class.
@@ -737,7 +737,7 @@ impl<'a> EntryRef<'a> {
 
     /// Sets the access clock. Writes nothing if it is unchanged, so that a hot key's cache line stays clean.
     #[inline]
-    pub fn set_access_clock(self, access: u32) {
+    pub(crate) fn set_access_clock(self, access: u32) {
         let word = self.header().load(Relaxed);
         if word >> ACCESS_SHIFT != access {
             self.header().store((word & 0xff) | (access & ACCESS_MAX) << ACCESS_SHIFT, Relaxed);
@@ -789,7 +789,7 @@ impl<'a> EntryRef<'a> {
 
     /// The size of the entry's block in bytes.
     #[must_use]
-    pub fn block_size(self) -> usize {
+    pub(crate) fn block_size(self) -> usize {
         round_up(payload_offset(self.flags()) + self.payload_len() + self.key().len() + self.embedded_len())
     }
 
@@ -900,7 +900,7 @@ pub enum Value<'a> {
     Flat(Flat<'a>),
 }
 
-/// A borrowed [flat](crate::types::flat) collection.
+/// A borrowed flat collection.
 #[derive(Clone, Copy)]
 pub struct Flat<'a> {
     entry: EntryRef<'a>,

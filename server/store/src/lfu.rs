@@ -3,11 +3,11 @@
 //! See [Using Redis as an LRU cache](https://valkey.io/topics/lru-cache/), "The new LFU mode".
 
 /// The initial counter of a new key. It protects the key from immediate eviction.
-pub const INITIAL_COUNT: u32 = 5;
+pub(crate) const INITIAL_COUNT: u32 = 5;
 
 /// The access bits of a new key.
 #[must_use]
-pub fn initial_access_bits(minute: u32) -> u32 {
+pub(crate) fn initial_access_bits(minute: u32) -> u32 {
     pack(minute, INITIAL_COUNT)
 }
 
@@ -21,7 +21,7 @@ pub fn decayed_count(access: u32, minute: u32, decay_minutes: u32) -> u32 {
 
 /// The access bits after an access: the counter grows with probability 1 / ((count − 5) × factor + 1).
 #[must_use]
-pub fn bits_after_access(access: u32, minute: u32, log_factor: u32, decay_minutes: u32, random: u64) -> u32 {
+pub(crate) fn bits_after_access(access: u32, minute: u32, log_factor: u32, decay_minutes: u32, random: u64) -> u32 {
     let count = decayed_count(access, minute, decay_minutes);
     let base = u64::from(count.saturating_sub(INITIAL_COUNT));
     let grows = count < 255 && (random >> 32) * (base * u64::from(log_factor) + 1) <= u64::from(u32::MAX);

@@ -14,7 +14,7 @@
 
 pub(crate) mod bucket;
 pub mod compact;
-pub mod compressed;
+mod compressed;
 pub mod databases;
 pub mod entry;
 pub mod evict;
@@ -60,7 +60,7 @@ use self::{
 /// Shards of a store. A power of two that divides the number of slots.
 pub const SHARDS: usize = 1024;
 /// Slots that share a shard.
-pub const SLOTS_PER_SHARD: usize = rondache_protocol::slot::SLOTS as usize / SHARDS;
+pub(crate) const SLOTS_PER_SHARD: usize = rondache_protocol::slot::SLOTS as usize / SHARDS;
 /// The number of databases that SELECT accepts.
 pub const DATABASES: usize = 16;
 

@@ -9,7 +9,7 @@ use crate::types::{
     zset::ZSet,
 };
 
-/// A collection. An entry holds it, or its [flat form](crate::types::flat).
+/// A collection. An entry holds it, or its flat form.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Object {
     /// A list of byte strings.

@@ -1,4 +1,4 @@
-//! The state of a running snapshot, in the store and in each shard. [`crate::keyspace::snapshot`] takes it.
+//! The state of a running snapshot, in the store and in each shard. `crate::keyspace::snapshot` takes it.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

@@ -51,7 +51,7 @@ impl LongString {
 
     /// Uses the given buffer as a single piece, for changes in place.
     #[must_use]
-    pub fn from_single_piece(bytes: Vec<u8>) -> Self {
+    pub(crate) fn from_single_piece(bytes: Vec<u8>) -> Self {
         Self { pieces: SmallVec::from_iter([bytes]) }
     }
 
@@ -73,7 +73,7 @@ impl LongString {
     }
 
     /// Joins the pieces into one, and returns it for mutation.
-    pub fn make_contiguous(&mut self) -> &mut Vec<u8> {
+    pub(crate) fn make_contiguous(&mut self) -> &mut Vec<u8> {
         if self.pieces.len() != 1 {
             *self = Self::from_single_piece(self.pieces.concat());
         }
@@ -177,7 +177,7 @@ impl<'a> StringRef<'a> {
 
     /// Whether the string has these bytes.
     #[must_use]
-    pub fn equals(self, bytes: &[u8]) -> bool {
+    pub(crate) fn equals(self, bytes: &[u8]) -> bool {
         match self {
             _ if self.len() != bytes.len() => false,
             Self::Compressed(_) => *self.joined() == *bytes,

@@ -109,13 +109,13 @@ impl Waiters {
 
     /// Whether any client waits for the key to take something from it.
     #[must_use]
-    pub fn has_consuming_waiters(&self, db: usize, key: &[u8]) -> bool {
+    pub(crate) fn has_consuming_waiters(&self, db: usize, key: &[u8]) -> bool {
         self.lines.get(&DbKeyRef(db, key)).is_some_and(|line| line.iter().any(|waiter| waiter.takes))
     }
 
     /// The keys of a database that clients wait for.
     #[must_use]
-    pub fn awaited_keys(&self, db: usize) -> Vec<Box<[u8]>> {
+    pub(crate) fn awaited_keys(&self, db: usize) -> Vec<Box<[u8]>> {
         self.lines.keys().filter(|(of, _)| *of == db).map(|(_, key)| key.clone()).collect()
     }
 

@@ -8,7 +8,7 @@ use super::placement::Placement;
 use crate::{ownership::Message, table::exchange::RowBatch};
 
 /// A [`CoordinatorMessage::Slots`] batch is full once its messages' change lists have this many entries in total.
-pub const CHANGES_PER_BATCH_MAX: usize = 64 * 1024;
+pub(crate) const CHANGES_PER_BATCH_MAX: usize = 64 * 1024;
 
 /// A message from one coordinator to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

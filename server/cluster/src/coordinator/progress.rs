@@ -39,19 +39,19 @@ impl PlacementDiff<'_> {
 
     /// Whether the placement wants another owner for the slot.
     #[must_use]
-    pub fn needs_other_owner(&self, slot: u16) -> bool {
+    pub(crate) fn needs_other_owner(&self, slot: u16) -> bool {
         self.planned_holders(slot).next().is_some_and(|planned| self.current_holders(slot).next() != Some(planned))
     }
 
     /// Whether the slot's replicas are the planned ones.
     #[must_use]
-    pub fn are_replicas_as_planned(&self, slot: u16) -> bool {
+    pub(crate) fn are_replicas_as_planned(&self, slot: u16) -> bool {
         self.planned_holders(slot).skip(1).eq(self.current_holders(slot).skip(1))
     }
 
     /// Whether the slot's owner and replicas are the planned ones.
     #[must_use]
-    pub fn is_as_planned(&self, slot: u16) -> bool {
+    pub(crate) fn is_as_planned(&self, slot: u16) -> bool {
         self.planned_holders(slot).eq(self.current_holders(slot))
     }
 
@@ -63,13 +63,13 @@ impl PlacementDiff<'_> {
 
     /// The number of slots for which the placement wants another owner.
     #[must_use]
-    pub fn slots_to_move(&self) -> usize {
+    pub(crate) fn slots_to_move(&self) -> usize {
         (0..self.table.slots()).filter(|slot| self.needs_other_owner(*slot)).count()
     }
 
     /// The number of owners that have to hand off at least one slot.
     #[must_use]
-    pub fn owners_with_slots_to_move(&self) -> usize {
+    pub(crate) fn owners_with_slots_to_move(&self) -> usize {
         let mut gives = vec![false; self.nodes.len()];
         for slot in (0..self.table.slots()).filter(|slot| self.needs_other_owner(*slot)) {
             if let Some(owner) = self.current_holders(slot).next() {
@@ -151,7 +151,7 @@ pub struct Progress {
 impl Coordinator {
     /// How many slots this node owns.
     #[must_use]
-    pub fn owned_slot_count(&self) -> usize {
+    pub(crate) fn owned_slot_count(&self) -> usize {
         self.slots.owned
     }
 

@@ -71,7 +71,7 @@ pub enum Exchange {
 impl Summary {
     /// Whether this is newer than `other`, which describes the same node. `None`: the node is unknown.
     #[must_use]
-    pub fn is_newer_than(&self, other: Option<&Self>) -> bool {
+    pub(crate) fn is_newer_than(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| {
             let freshness = |summary: &Self| (summary.identity.generation, summary.renewal, summary.is_dead);
             freshness(self) > freshness(other) || (self.identity == other.identity && self.version > other.version)

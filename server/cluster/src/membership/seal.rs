@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 /// The longest datagram. It fits through any network without fragmentation.
 pub const DATAGRAM_LEN_MAX: usize = 1400;
 /// The bytes that encryption adds to a payload: header and authentication tag.
-pub const SEAL_OVERHEAD_LEN: usize = HEAD_LEN + TAG_LEN;
+pub(crate) const SEAL_OVERHEAD_LEN: usize = HEAD_LEN + TAG_LEN;
 
 /// Identifies the format and its version.
 const MAGIC: [u8; 4] = *b"RG\x02\x00";

@@ -239,7 +239,7 @@ enum Role {
 
 impl Slot {
     /// Makes this node the first owner of a slot, with the keys that it has. Returns the order for the storage.
-    pub fn become_first_owner(&mut self, row: &Row) -> Order {
+    pub(crate) fn become_first_owner(&mut self, row: &Row) -> Order {
         self.role = Role::Owner(Box::default());
         Order::Own { epoch: row.epoch, start: EpochStartData::Continued, replicas: Vec::new() }
     }
@@ -291,25 +291,25 @@ impl Slot {
 
     /// Whether the data is from before a freeze, and is not yet proven to be current.
     #[must_use]
-    pub fn is_unproven_after_freeze(&self) -> bool {
+    pub(crate) fn is_unproven_after_freeze(&self) -> bool {
         self.lacks_proof
     }
 
     /// Whether the slot has no live owner.
     #[must_use]
-    pub fn is_orphan(&self) -> bool {
+    pub(crate) fn is_orphan(&self) -> bool {
         matches!(self.role, Role::Orphan(_))
     }
 
     /// Whether the slot is waiting for another node.
     #[must_use]
-    pub fn awaits_other_nodes(&self) -> bool {
+    pub(crate) fn awaits_other_nodes(&self) -> bool {
         self.has_timer
     }
 
     /// Whether the slot still waits for nodes that gossip has not reported yet, rather than treating them as gone.
     #[must_use]
-    pub fn still_waits_for_unknown_nodes(&self) -> bool {
+    pub(crate) fn still_waits_for_unknown_nodes(&self) -> bool {
         self.waited_ms < UNKNOWN_NODE_WAIT_MS
     }
 
@@ -322,7 +322,7 @@ impl Slot {
 
     /// The nodes that this owner is copying the slot to.
     #[must_use]
-    pub fn copy_targets(&self) -> &[Identity] {
+    pub(crate) fn copy_targets(&self) -> &[Identity] {
         self.owner_state().map_or(&[], |owner| &owner.filling)
     }
 
@@ -354,7 +354,7 @@ impl Slot {
 }
 
 /// Applies an input to a slot and its row. Reads no clock and does no I/O. The row only ever changes into one that
-/// [`supersedes`] it.
+/// `supersedes` it.
 ///
 /// # Panics
 /// The input needs a state that the slot does not have. No message can cause that.

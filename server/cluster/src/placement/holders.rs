@@ -36,7 +36,7 @@ impl Holders {
 
     /// The present state from rows of the slot table. A slot without a row has no owner. If there are several rows for
     /// a slot, the last one counts.
-    pub fn of_rows(rows: impl IntoIterator<Item: Borrow<Row>, IntoIter: Clone>) -> Self {
+    pub(crate) fn of_rows(rows: impl IntoIterator<Item: Borrow<Row>, IntoIter: Clone>) -> Self {
         let rows = rows.into_iter().filter(|row| row.borrow().slot < SLOTS);
         let (mut nodes, mut replica_count) = (BTreeSet::<Identity>::new(), 0);
         for row in rows.clone() {

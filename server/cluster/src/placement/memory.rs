@@ -55,7 +55,11 @@ pub struct MemoryPlan {
 /// Places the large whole databases, and reduces their holders' weights by the memory that they take. `holders` returns
 /// a slot's present owner and replicas.
 #[must_use]
-pub fn plan_by_memory(members: &[&MemberInfo], holders: impl Fn(u16) -> Vec<Identity>, replicas: usize) -> MemoryPlan {
+pub(crate) fn plan_by_memory(
+    members: &[&MemberInfo],
+    holders: impl Fn(u16) -> Vec<Identity>,
+    replicas: usize,
+) -> MemoryPlan {
     let able: Vec<usize> = (0..members.len()).filter(|at| can_hold_slots(members[*at])).collect();
     let count = able.len().min(replicas + 1);
     let databases =

@@ -141,7 +141,7 @@ pub struct Witnesses {
 impl Witnesses {
     /// Whether one of the other live members may still answer.
     #[must_use]
-    pub fn has_pending_answers(&self, others: &[Identity]) -> bool {
+    pub(crate) fn has_pending_answers(&self, others: &[Identity]) -> bool {
         !self.is_overdue && others.iter().any(|node| !self.answered.contains(node))
     }
 }

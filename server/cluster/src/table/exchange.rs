@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use super::{Claim, Row};
 
 /// The largest number of rows in a batch.
-pub const BATCH_ROWS_MAX: usize = 2048;
+pub(crate) const BATCH_ROWS_MAX: usize = 2048;
 
 /// Rows of some slots. A batch from a peer may contain anything: [`RowBatch::rows`] skips invalid entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ struct RowRun {
 impl RowBatch {
     /// Splits rows into batches of at most [`BATCH_ROWS_MAX`]. Rows that are sorted by slot take fewer bytes.
     #[must_use]
-    pub fn split_into_batches(rows: impl IntoIterator<Item = Row>) -> Vec<Self> {
+    pub(crate) fn split_into_batches(rows: impl IntoIterator<Item = Row>) -> Vec<Self> {
         let mut batches = Vec::new();
         let mut rows = rows.into_iter().peekable();
         while rows.peek().is_some() {
@@ -46,7 +46,7 @@ impl RowBatch {
         batches
     }
 
-    /// The rows in this batch, at most [`BATCH_ROWS_MAX`].
+    /// The rows in this batch, at most `BATCH_ROWS_MAX`.
     pub fn rows(&self) -> impl Iterator<Item = Row> {
         self.runs.iter().flat_map(|run| self.expand(run)).take(BATCH_ROWS_MAX)
     }
@@ -115,7 +115,7 @@ impl RowBatch {
 
 /// The number of ranges, each of which has a digest. Comparing 512 bytes narrows a difference down to 256 of the 16384
 /// rows.
-pub const DIGEST_RANGE_COUNT: usize = 64;
+pub(crate) const DIGEST_RANGE_COUNT: usize = 64;
 
 /// For each range, the XOR of its rows' hashes. So a changed row costs two hashes, however large the range is.
 #[derive(Clone, Debug)]

@@ -1,12 +1,12 @@
 //! The slot table: one row per slot, with its epoch, owner and replicas.
 //!
 //! Every node keeps the whole table. Rows arrive by broadcast and by the exchange of tables, in any order and more than
-//! once. [`supersedes`] decides which of two rows of a slot wins. So all tables become equal, whatever messages were
+//! once. `supersedes` decides which of two rows of a slot wins. So all tables become equal, whatever messages were
 //! lost.
 //!
-//! A table stores rows packed into 48 bytes each. [`exchange`] has the forms in which rows are sent and compared.
+//! A table stores rows packed into 48 bytes each. `exchange` has the forms in which rows are sent and compared.
 
-pub mod exchange;
+pub(crate) mod exchange;
 
 use std::{
     collections::HashMap,
@@ -23,7 +23,7 @@ use crate::interned::Interned;
 
 /// The largest number of nodes in a row. While a slot moves, the row names the planned replicas and those that they
 /// will replace.
-pub const HOLDERS_MAX: usize = 8;
+pub(crate) const HOLDERS_MAX: usize = 8;
 
 /// The strength of a claim to a slot. The greater claim wins. The fields are compared in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ impl Claim {
 
     /// A claim that wins over this one, but loses to the next firm one.
     #[must_use]
-    pub const fn next_provisional(self) -> Self {
+    pub(crate) const fn next_provisional(self) -> Self {
         Self { provisional: self.provisional.saturating_add(1), ..self }
     }
 }
@@ -55,7 +55,7 @@ impl Claim {
 pub struct Row {
     /// The slot.
     pub slot: u16,
-    /// Changes each time the slot gets another owner, or its owner resumes after a dispute: see [`Row::next_epoch`].
+    /// Changes each time the slot gets another owner, or its owner resumes after a dispute: see `Row::next_epoch`.
     pub epoch: u64,
     /// Counts the owner's changes of the row within the epoch. 0: the owner has not accepted its handoff yet.
     pub version: u32,
@@ -82,7 +82,7 @@ impl Row {
     /// 32 bits hash `maker` and this row, which a node replaces only once. So no epoch is used twice: neither by nodes
     /// that are cut off from each other, nor by a node that claims the slot from the same owner again.
     #[must_use]
-    pub fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
+    pub(crate) fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
         let mut hash = Xxh3Default::new();
         (maker, self.epoch, self.version, self.claim).hash(&mut hash);
         (epoch_counter(self.epoch.max(after)) + 1).min(u32::MAX.into()) << u32::BITS | hash.finish() >> u32::BITS
@@ -95,14 +95,14 @@ impl Row {
 
     /// Whether the row names the node as owner, replica or learner.
     #[must_use]
-    pub fn has_holder(&self, node: &Identity) -> bool {
+    pub(crate) fn has_holder(&self, node: &Identity) -> bool {
         self.holders().any(|holder| holder == node)
     }
 
     /// The row by which the owner declines the slot. It names generation 0 of the owner, which every member considers
     /// dead, so the replicas take the slot over.
     #[must_use]
-    pub fn with_owner_resigned(&self) -> Self {
+    pub(crate) fn with_owner_resigned(&self) -> Self {
         let owner = Identity { generation: 0, ..self.owner };
         Self { epoch: self.next_epoch(0, self.owner), version: 1, owner, ..self.clone() }
     }
@@ -203,7 +203,7 @@ impl SlotTable {
     }
 
     /// The slot's owner and then its replicas, as indexes into [`SlotTable::nodes`].
-    pub fn node_indexes(&self, slot: u16) -> impl Iterator<Item = u16> {
+    pub(crate) fn node_indexes(&self, slot: u16) -> impl Iterator<Item = u16> {
         self.packed(slot).into_iter().flat_map(|packed| std::iter::once(packed.owner).chain(packed.replicas()))
     }
 
@@ -230,7 +230,7 @@ impl SlotTable {
         MergeResult::Newer
     }
 
-    /// The digests of the table's [`DIGEST_RANGE_COUNT`] ranges.
+    /// The digests of the table's `DIGEST_RANGE_COUNT` ranges.
     #[must_use]
     pub fn digests(&self) -> &[u64; DIGEST_RANGE_COUNT] {
         self.digests.ranges()
@@ -244,13 +244,13 @@ impl SlotTable {
 
     /// The slots of a range.
     #[must_use]
-    pub fn slots_of_range(&self, range: usize) -> Range<u16> {
+    pub(crate) fn slots_of_range(&self, range: usize) -> Range<u16> {
         exchange::slots_of_range(self.slots(), range)
     }
 
     /// The rows of some slots, in batches.
     #[must_use]
-    pub fn row_batches(&self, slots: impl IntoIterator<Item = u16>) -> Vec<RowBatch> {
+    pub(crate) fn row_batches(&self, slots: impl IntoIterator<Item = u16>) -> Vec<RowBatch> {
         RowBatch::split_into_batches(slots.into_iter().filter_map(|slot| self.row(slot)))
     }
 
@@ -284,7 +284,7 @@ fn rank(row: &Row) -> (Claim, u64, Identity, u32, &[Identity], &[Identity]) {
 
 /// Whether `row` wins over `other`. A row does not win over itself.
 #[must_use]
-pub fn supersedes(row: &Row, other: &Row) -> bool {
+pub(crate) fn supersedes(row: &Row, other: &Row) -> bool {
     rank(row) > rank(other)
 }
 

@@ -100,7 +100,7 @@ impl Pause {
 
     /// The number of connections with a delayed command.
     #[must_use]
-    pub fn paused_client_count(&self) -> usize {
+    pub(crate) fn paused_client_count(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
 }

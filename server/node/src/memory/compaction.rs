@@ -104,7 +104,7 @@ impl Memory {
 
     /// Whether clients that send much have to call [`Memory::await_defragmentation`].
     #[inline]
-    pub fn throttles_clients(&self) -> bool {
+    pub(crate) fn throttles_clients(&self) -> bool {
         self.compaction.throttles_clients.load(Relaxed)
     }
 

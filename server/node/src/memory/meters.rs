@@ -282,7 +282,7 @@ impl Memory {
 
     /// The memory of the clients' buffers in bytes.
     #[must_use]
-    pub fn client_bytes(&self) -> u64 {
+    pub(crate) fn client_bytes(&self) -> u64 {
         self.current_usage().clients
     }
 

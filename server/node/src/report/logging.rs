@@ -157,10 +157,10 @@ impl IncidentLogger {
 // the disk with log lines.
 
 /// The shortest time between two log lines about the same kind of problem from the same address.
-pub const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The most pairs of address and kind of problem that the rate limiter tracks. Further pairs are not logged.
-pub const RATE_LIMITED_SOURCES_MAX: usize = 1024;
+pub(crate) const RATE_LIMITED_SOURCES_MAX: usize = 1024;
 
 /// Rate-limits log lines by source address and kind of problem. `K` is the kind of problem. There must be few kinds.
 #[derive(Debug)]

@@ -11,7 +11,7 @@
 //! ```
 //! Only an entry's block changes. Its place in the table, its rank for eviction, its watchers and its replicas do not.
 //!
-//! A packed hash takes part as the string of its [flat form](crate::types::flat).
+//! A packed hash takes part as the string of its flat form.
 //!
 //! A page is free only when all of its blocks have left it. A walk in hash order would free pages only at its very end,
 //! and the process would grow until then. So the address space is divided into [`ADDRESS_STRIPES`] *stripes*. A *pass*

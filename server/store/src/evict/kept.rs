@@ -24,7 +24,7 @@ impl EvictionExemptions {
 
     /// Whether all keys of a database are exempt from eviction.
     #[must_use]
-    pub fn has_database(&self, db: usize) -> bool {
+    pub(crate) fn has_database(&self, db: usize) -> bool {
         db < DATABASES && self.databases >> db & 1 == 1
     }
 

@@ -26,7 +26,7 @@
 //!
 //! The policies with Redis's names ([`sampled`]) evict the worst key of a sample, as Redis does.
 
-pub mod census;
+pub(crate) mod census;
 mod ghost;
 pub mod kept;
 mod ring;

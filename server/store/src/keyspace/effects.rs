@@ -91,7 +91,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Keeps the command itself from being replicated. Effects that its handler records are still sent.
-    pub fn skip_command_replication(&mut self) {
+    pub(crate) fn skip_command_replication(&mut self) {
         self.effects.pending.is_explicit = true;
     }
 

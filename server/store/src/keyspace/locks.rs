@@ -112,7 +112,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Locks exactly one shard if it is free. Returns `false` if it is not, and then no shard is locked.
-    pub fn try_hold_shard(&mut self, shard: usize) -> bool {
+    pub(crate) fn try_hold_shard(&mut self, shard: usize) -> bool {
         self.release();
         self.locks.held = self.store.try_lock(shard).map_or(HeldShards::None, |guard| HeldShards::One(shard, guard));
         self.holds(shard)
@@ -148,7 +148,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Locks every shard.
-    pub fn hold_all(&mut self) {
+    pub(crate) fn hold_all(&mut self) {
         if !self.holds_all() {
             self.hold_shards(&mut (0..SHARDS).collect());
         }

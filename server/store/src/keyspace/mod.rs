@@ -15,7 +15,7 @@ mod effects;
 pub mod invalidation;
 mod locks;
 pub mod shielded;
-pub mod snapshot;
+pub(crate) mod snapshot;
 mod string;
 
 use std::{borrow::Cow, cell::Cell, ops::Range, sync::Arc};

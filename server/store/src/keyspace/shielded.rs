@@ -72,7 +72,7 @@ pub struct FetchOptions {
 
 impl ReadingClient {
     /// An unknown client that cannot wait.
-    pub const NON_WAITING: Self = Self { id: 0, patience: LoadWaitMode::None, waited_ms: 0 };
+    pub(crate) const NON_WAITING: Self = Self { id: 0, patience: LoadWaitMode::None, waited_ms: 0 };
 }
 
 /// The shield's state in a keyspace.

@@ -10,12 +10,12 @@
 //! | `following` | the replica's side: how records change a slot's state |
 //! | [`recent`] | recently executed remote writes, for retries |
 //! | `content` | deletes and compares all keys of a slot |
-//! | [`changes`] | the keys that were changed lately, for nodes that come back with data |
+//! | `changes` | the keys that were changed lately, for nodes that come back with data |
 //!
 //! Everything here happens under the lock of the slot's shard, and so in the order of execution.
 
 pub(crate) mod append;
-pub mod changes;
+pub(crate) mod changes;
 pub mod content;
 pub mod control;
 pub mod filling;

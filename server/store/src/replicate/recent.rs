@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use rondache_protocol::bus::{identity::WriteId, replicate::WriteWithReply};
 
 /// A longer reply is not stored. The client of a retry gets the error that the outcome is unknown.
-pub const REPLY_LEN_MAX: usize = 1024;
+pub(crate) const REPLY_LEN_MAX: usize = 1024;
 
 /// The largest number of remembered writes per shard (128 KiB).
 const WRITES_PER_SHARD_MAX: usize = 4096;

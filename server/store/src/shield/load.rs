@@ -20,7 +20,7 @@ use super::rules::{LEASE_MS_MAX, RuleTimes};
 
 /// Some writers delete a key shortly before they commit to the origin. So a load that begins within this time after a
 /// deletion may still read the old value. A rule's `LAG` applies instead if it is longer.
-pub const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
+pub(crate) const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
 
 /// After a reply has shown that a key exists, no GET returns nil to trigger a reload for this time. That holds for all
 /// connections, because a pool may send the GET on another one.
@@ -40,7 +40,7 @@ impl WrappingTime {
 
     /// The moment at a Unix time in ms.
     #[must_use]
-    pub fn from_unix_ms(unix_ms: u64) -> Self {
+    pub(crate) fn from_unix_ms(unix_ms: u64) -> Self {
         Self((unix_ms as u32).max(1))
     }
 
@@ -217,25 +217,25 @@ impl LoadRecord {
 
     /// Whether a client is loading the key.
     #[must_use]
-    pub fn is_leased(&self, lease_ms: u32, now: WrappingTime) -> bool {
+    pub(crate) fn is_leased(&self, lease_ms: u32, now: WrappingTime) -> bool {
         self.marks.contains(LoadFlags::LEASED) && self.leased_at.is_within(lease_ms, now)
     }
 
     /// Whether the next SET is that of a client that has loaded the key.
     #[must_use]
-    pub fn expects_set(&self, lease_ms: u32, now: WrappingTime) -> bool {
+    pub(crate) fn expects_set(&self, lease_ms: u32, now: WrappingTime) -> bool {
         !self.marks.contains(LoadFlags::LOAD_ENDED) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether a GET has returned nil so recently that its client's SET may still come.
     #[must_use]
-    pub fn may_be_loading_string(&self, lease_ms: u32, now: WrappingTime) -> bool {
+    pub(crate) fn may_be_loading_string(&self, lease_ms: u32, now: WrappingTime) -> bool {
         self.marks.contains(LoadFlags::WANTS_STRING) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether the origin is known to have no value.
     #[must_use]
-    pub fn is_absent_at_origin(&self, now: WrappingTime) -> bool {
+    pub(crate) fn is_absent_at_origin(&self, now: WrappingTime) -> bool {
         self.marks.contains(LoadFlags::ABSENT) && WrappingTime(self.holder).is_after(now)
     }
 
@@ -246,19 +246,19 @@ impl LoadRecord {
 
     /// Whether a recent reply has shown that the key exists, so that a client may rely on it.
     #[must_use]
-    pub fn was_existence_just_shown(&self, now: WrappingTime) -> bool {
+    pub(crate) fn was_existence_just_shown(&self, now: WrappingTime) -> bool {
         self.shown_at.is_within(EXISTENCE_SHOWN_GRACE_MS, now)
     }
 
     /// Whether the next SET ends a load that may have missed a change, even if its `LEASE` is over.
     #[must_use]
-    pub fn expects_outdated_set(&self, now: WrappingTime) -> bool {
+    pub(crate) fn expects_outdated_set(&self, now: WrappingTime) -> bool {
         self.expects_set(LEASE_MS_MAX, now) && self.outdated_nil_at == self.nil_at
     }
 
     /// Decides what a read returns. `may_load` is called only if the client would get the lease, and says whether the
     /// `LOADS` limit allows another load.
-    pub fn decide_read(
+    pub(crate) fn decide_read(
         &mut self,
         found: KeyState,
         reader: Reader,
@@ -355,7 +355,7 @@ impl LoadRecord {
 
     /// Ends a lease that a plain GET was granted. A client may send GET before FETCH, and would otherwise wait for its
     /// own lease.
-    pub fn take_tokenless_lease(&mut self) -> Option<Lease> {
+    pub(crate) fn take_tokenless_lease(&mut self) -> Option<Lease> {
         let lease = self.lease().filter(|lease| !lease.has_token)?;
         self.marks -= LoadFlags::LEASED;
         Some(lease)
@@ -363,7 +363,7 @@ impl LoadRecord {
 
     /// Ends and returns the lease if a deletion makes it useless: its token becomes invalid, or clients have stopped
     /// waiting for it. The next read then gets a new lease.
-    pub fn take_useless_lease(&mut self, times: RuleTimes, now: WrappingTime) -> Option<Lease> {
+    pub(crate) fn take_useless_lease(&mut self, times: RuleTimes, now: WrappingTime) -> Option<Lease> {
         let is_overdue = self.fruitless_ms > 0 || !self.leased_at.is_within(times.wait_ms, now);
         let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
         self.marks -= LoadFlags::LEASED | LoadFlags::TOKEN;
@@ -372,7 +372,7 @@ impl LoadRecord {
 
     /// Records the nil of a GET, after which the client may load the key and SET it. `until` is when the client gets
     /// the nil: now, or at the end of its wait.
-    pub fn note_nil_reply(&mut self, until: WrappingTime, now: WrappingTime) {
+    pub(crate) fn note_nil_reply(&mut self, until: WrappingTime, now: WrappingTime) {
         self.note_miss(until, now);
         self.marks |= LoadFlags::WANTS_STRING;
     }
@@ -393,7 +393,7 @@ impl LoadRecord {
 
     /// Records that the key was deleted or changed, so that running loads may carry the old value. Invalidates all
     /// tokens, and forgets a cached absence.
-    pub fn note_change(&mut self, times: RuleTimes, now: WrappingTime) {
+    pub(crate) fn note_change(&mut self, times: RuleTimes, now: WrappingTime) {
         self.outdated_nil_at = self.nil_at;
         self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         self.marks.set(LoadFlags::CHANGED_DURING_LOAD, self.nil_at.is_within(times.lease_ms, now));
@@ -401,14 +401,14 @@ impl LoadRecord {
     }
 
     /// Invalidates all tokens issued so far. Also forgets a client's report that the origin has no value.
-    pub fn invalidate_tokens(&mut self) {
+    pub(crate) fn invalidate_tokens(&mut self) {
         self.marks -= LoadFlags::ABSENT;
         self.version = self.version.wrapping_add(1);
     }
 
     /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load is taken as an update of
     /// the origin, which puts running loads in doubt, unless the key already has that value (`is_same`).
-    pub fn record_set(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
+    pub(crate) fn record_set(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         // For blocked clients, these times lie in the future, at the end of their wait. Move them back to now: those
         // clients get this value instead of nil, and will not load.
         self.nil_at = self.nil_at.earlier_of(now);
@@ -439,7 +439,7 @@ impl LoadRecord {
     /// For how long the value loaded with `token` counts as possibly outdated (ms). 0: its load began late enough to
     /// see the last change.
     #[must_use]
-    pub fn token_doubt_ms(&self, token: Token, times: RuleTimes, now: WrappingTime) -> u32 {
+    pub(crate) fn token_doubt_ms(&self, token: Token, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.change_visible_at.is_after(token.leased_at()) {
             return 0;
         }
@@ -454,7 +454,7 @@ impl LoadRecord {
     /// Records a write of a hash, and ends the lease. A load may take several writes, so a second write is not taken as
     /// an update of the origin. The hash may be outdated only if it was deleted during a load, or a load began within
     /// `LAG` after a change.
-    pub fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
+    pub(crate) fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         let is_first = !self.marks.contains(LoadFlags::LOAD_ENDED) && self.leased_at.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.marks.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;
         let doubt_ms = if may_be_outdated { self.outdated_nil_at.left_ms(times.lease_ms, now) } else { 0 };
@@ -483,7 +483,7 @@ impl LoadRecord {
     }
 
     /// Records that the origin has no value for the key, and caches this absence until `until`.
-    pub fn note_absent_at_origin(&mut self, until: WrappingTime) {
+    pub(crate) fn note_absent_at_origin(&mut self, until: WrappingTime) {
         self.marks |= LoadFlags::ABSENT;
         self.holder = until.0;
     }
@@ -515,14 +515,14 @@ impl LoadRecord {
 
     /// Whether a load began within the last `window_ms` and has not stored a value yet.
     #[must_use]
-    pub fn has_pending_load(&self, window_ms: u32, now: WrappingTime) -> bool {
+    pub(crate) fn has_pending_load(&self, window_ms: u32, now: WrappingTime) -> bool {
         self.is_leased(window_ms, now) || self.expects_set(window_ms, now)
     }
 
     /// Whether the record is still needed: a miss or a lease happened within `kept_ms`, or a reply has just shown the
     /// key.
     #[must_use]
-    pub fn has_recent_activity(&self, kept_ms: u32, now: WrappingTime) -> bool {
+    pub(crate) fn has_recent_activity(&self, kept_ms: u32, now: WrappingTime) -> bool {
         self.nil_at.is_within(kept_ms, now)
             || self.leased_at.is_within(kept_ms, now)
             || self.was_existence_just_shown(now)

@@ -14,7 +14,7 @@
 //! A key exists for every command until it is removed, also while it is due or stale. Only the nil that gives a lease
 //! hides a value, and never just after another reply has shown the key.
 //!
-//! [`load`] is the state of one key, with all decisions. [`records`] has the states of a shard's keys, [`tally`] the
+//! [`load`] is the state of one key, with all decisions. `records` has the states of a shard's keys, [`tally`] the
 //! leases and counters of a rule. `keyspace::shielded` connects them with the keys, and `keyspace::invalidation`
 //! deletes the keys of a prefix.
 //!
@@ -23,7 +23,7 @@
 
 pub mod load;
 pub(crate) mod prefixes;
-pub mod records;
+pub(crate) mod records;
 pub mod rules;
 #[cfg(test)]
 mod simulation;

@@ -70,7 +70,7 @@ pub(crate) fn record_id(db: usize, key: &Key<'_>) -> u64 {
 ///
 /// Bound: `RECORDS_PER_SHARD_MAX`, or `ENLARGED_SHARD_RECORDS_MAX`.
 #[derive(Debug, Default)]
-pub struct LoadRecords {
+pub(crate) struct LoadRecords {
     by_key: HashMap<u64, LoadRecord, IdentityHashBuilder>,
     /// The longest `LEASE` of the keys (ms). After this time no recorded load can still be running.
     lease_ms: u32,
@@ -101,7 +101,7 @@ impl LoadRecords {
 
     /// Returns a key's load record, and creates it if needed. If there is no room, returns `None`, and records that
     /// loads and changes of this shard have gone untracked.
-    pub fn get_or_add(
+    pub(crate) fn get_or_add(
         &mut self,
         name: u64,
         rule: &Rule,
@@ -126,13 +126,13 @@ impl LoadRecords {
     }
 
     /// Returns a key's load record.
-    pub fn get(&mut self, name: u64) -> Option<&mut LoadRecord> {
+    pub(crate) fn get(&mut self, name: u64) -> Option<&mut LoadRecord> {
         self.by_key.get_mut(&name)
     }
 
     /// How much longer untracked loads may be running (ms). Until then every SET counts as possibly outdated.
     #[must_use]
-    pub fn untracked_load_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
+    pub(crate) fn untracked_load_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         self.untracked_at
             .map_or(0, |untracked_at| untracked_at.left_ms(times.lease_ms, now))
             .max(self.untracked_change_doubt_ms(times, now))
@@ -141,20 +141,20 @@ impl LoadRecords {
     /// For how many more ms loaded values may be outdated, even with a valid token: until `LAG` plus `LEASE` after the
     /// last change of keys that have no load record. 0 without a `LAG`.
     #[must_use]
-    pub fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
+    pub(crate) fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         let change = self.untracked_change_at.filter(|_| times.lag_ms > 0);
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))
     }
 
     /// Records that another node has served some of the shard's keys, so this node may have missed loads and writes.
     /// Invalidates all tokens.
-    pub fn note_untracked_activity(&mut self, now: WrappingTime) {
+    pub(crate) fn note_untracked_activity(&mut self, now: WrappingTime) {
         (self.untracked_at, self.untracked_change_at) = (Some(now), Some(now));
         self.by_key.values_mut().for_each(LoadRecord::invalidate_tokens);
     }
 
     /// Records that all keys were deleted.
-    pub fn note_flush(&mut self, now: WrappingTime) {
+    pub(crate) fn note_flush(&mut self, now: WrappingTime) {
         let times = RuleTimes { lease_ms: self.lease_ms, ..RuleTimes::default() };
         self.by_key.values_mut().for_each(|load| load.note_change(times, now));
         self.untracked_change_at = Some(now);
@@ -162,14 +162,14 @@ impl LoadRecords {
 
     /// Runs [`LoadRecords::clean`] unless it ran within the last `LEASE`. Returns `true` only if it ran and left no
     /// state. The sweep calls this regularly, because a [`WrappingTime`] wraps after some weeks.
-    pub fn clean_if_due(&mut self, now: WrappingTime) -> bool {
+    pub(crate) fn clean_if_due(&mut self, now: WrappingTime) -> bool {
         !self.cleaned_at.is_within(self.lease_ms, now) && self.clean(now)
     }
 
     /// Removes expired records, and unexpired ones if room is short. A half-full table drops cached absences and loads
     /// that are older than their `LEASE`. A full table also drops the records that only wait for a `LAG` to pass.
     /// Returns whether no state is left, so that the caller can drop `self`.
-    pub fn clean(&mut self, now: WrappingTime) -> bool {
+    pub(crate) fn clean(&mut self, now: WrappingTime) -> bool {
         // Older records serve late SETs and negative caching. Keep them only while the table is less than half full, to
         // leave room for new loads.
         let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.records_max() / 2);

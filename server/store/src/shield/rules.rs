@@ -62,7 +62,7 @@ impl Options {
     /// The shortest TTL that gets an early refresh: 5 × `EARLY`, minus what jitter may have taken off. With a shorter
     /// TTL, early refreshes would make the key's loads more than 1.25 times as frequent.
     #[must_use]
-    pub fn early_refresh_ttl_ms_min(&self) -> u64 {
+    pub(crate) fn early_refresh_ttl_ms_min(&self) -> u64 {
         u64::from(self.early_ms) * 5 * u64::from(100 - self.jitter_percent.min(100)) / 100
     }
 
@@ -78,7 +78,7 @@ impl Options {
 
     /// How long a client waits for a free lease when the rule's `LOADS` limit is reached (ms).
     #[must_use]
-    pub fn queue_wait_ms(&self) -> u32 {
+    pub(crate) fn queue_wait_ms(&self) -> u32 {
         self.wait_ms.unwrap_or(AUTO_WAIT_MS)
     }
 }
@@ -103,7 +103,7 @@ impl RuleTimes {
     /// The TTL of a possibly outdated value (ms): `doubt_ms` until it is due for a reload, plus two `LEASE`s for that
     /// reload.
     #[must_use]
-    pub fn doubtful_value_ttl_ms(self, doubt_ms: u32) -> u64 {
+    pub(crate) fn doubtful_value_ttl_ms(self, doubt_ms: u32) -> u64 {
         u64::from(doubt_ms) + 2 * u64::from(self.lease_ms)
     }
 }
@@ -193,7 +193,7 @@ impl Rules {
     /// A key with more TTL left than this (ms) is not due under any rule.
     #[inline]
     #[must_use]
-    pub fn due_window_ms(&self) -> u64 {
+    pub(crate) fn due_window_ms(&self) -> u64 {
         self.due_window_ms
     }
 

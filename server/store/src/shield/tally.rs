@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Only one hit in this many is counted, with this weight, to keep hits cheap.
-pub const HITS_PER_SAMPLE: u64 = 64;
+pub(crate) const HITS_PER_SAMPLE: u64 = 64;
 
 /// How long a lease without a token counts against `LOADS` while no load was measured (ms).
 const DEFAULT_LOAD_TIME_MS: u32 = 1000;
@@ -167,7 +167,7 @@ impl RuleStats {
 
     /// Counts a client as waiting until the returned guard is dropped.
     #[must_use]
-    pub fn begin_wait(self: &Arc<Self>) -> WaitGuard {
+    pub(crate) fn begin_wait(self: &Arc<Self>) -> WaitGuard {
         self.waiting.fetch_add(1, Relaxed);
         WaitGuard(self.clone())
     }

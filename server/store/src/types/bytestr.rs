@@ -5,9 +5,9 @@ use std::fmt;
 use std::ops::Deref;
 
 /// Longest contents that need no allocation, in bytes.
-pub const INLINE_MAX: usize = 22;
+pub(crate) const INLINE_MAX: usize = 22;
 
-/// An immutable byte string of 24 bytes that holds up to [`INLINE_MAX`] bytes inline and longer ones on the heap.
+/// An immutable byte string of 24 bytes that holds up to `INLINE_MAX` bytes inline and longer ones on the heap.
 ///
 /// Members and fields of collections are mostly short: inline, they cost neither an allocation nor a second cache
 /// miss.
@@ -49,19 +49,10 @@ impl ByteStr {
 
     /// Bytes owned on the heap.
     #[must_use]
-    pub fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Inline { .. } => 0,
             Repr::Heap(bytes) => bytes.len(),
-        }
-    }
-
-    /// The contents as a vector, without a copy if they are on the heap.
-    #[must_use]
-    pub fn into_vec(self) -> Vec<u8> {
-        match self.0 {
-            Repr::Heap(bytes) => bytes.into_vec(),
-            Repr::Inline { .. } => self.as_bytes().to_vec(),
         }
     }
 }
@@ -149,7 +140,6 @@ mod tests {
             assert_eq!(text.as_bytes(), &bytes[..]);
             assert_eq!(ByteStr::from(bytes.clone()), text);
             assert_eq!(text.heap_bytes(), if len <= INLINE_MAX { 0 } else { len });
-            assert_eq!(text.into_vec(), bytes);
         }
     }
 

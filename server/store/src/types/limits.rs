@@ -49,7 +49,7 @@ impl EncodingLimits {
     ///
     /// Zero counts as one element, and classes below -5 count as -5.
     #[must_use]
-    pub fn list_chunk_limit(&self) -> ChunkLimit {
+    pub(crate) fn list_chunk_limit(&self) -> ChunkLimit {
         match self.list_max_listpack_size {
             size if size >= 0 => ChunkLimit {
                 max_bytes: COUNT_LIMITED_CHUNK_MAX_BYTES,
@@ -98,7 +98,7 @@ impl ChunkLimit {
     /// The stricter limit below which a list that shrank becomes compact again. It is half of the limit, so that a list
     /// whose size varies around the limit is not converted all the time.
     #[must_use]
-    pub fn halved(&self) -> Self {
+    pub(crate) fn halved(&self) -> Self {
         Self { max_bytes: self.max_bytes / 2, max_count: self.max_count / 2 }
     }
 }

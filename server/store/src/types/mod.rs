@@ -1,16 +1,16 @@
 //! The value types as plain containers. They use no store, no protocol, no clock and no randomness of their own.
 
 pub mod bytestr;
-pub mod flat;
+pub(crate) mod flat;
 pub mod geo;
 pub mod hash;
 pub mod hashing;
 pub mod hyperloglog;
-pub mod indexed;
+pub(crate) mod indexed;
 pub mod item;
 pub mod limits;
 pub mod list;
-pub mod packed;
+pub(crate) mod packed;
 pub(crate) mod sample;
 pub mod set;
 pub mod stream;

@@ -121,7 +121,7 @@ impl Channels {
     }
 
     /// Removes all subscriptions of a client.
-    pub fn unsubscribe_all(&self, client_id: u64, own: &Subscriptions) {
+    pub(crate) fn unsubscribe_all(&self, client_id: u64, own: &Subscriptions) {
         for kind in [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard] {
             own.names_of(kind).iter().for_each(|name| self.remove(client_id, kind, name));
         }

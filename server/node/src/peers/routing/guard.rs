@@ -56,7 +56,7 @@ impl FreezeGuard {
     }
 
     /// Records a heartbeat of the cluster's thread.
-    pub fn record_heartbeat(&self, now_boot_ms: u64) {
+    pub(crate) fn record_heartbeat(&self, now_boot_ms: u64) {
         // Store the heartbeat last. Otherwise another thread could see a fresh heartbeat before the freeze is recorded.
         self.long_gap_started_ms.store(self.long_gap_start_ms(now_boot_ms), Ordering::Release);
         self.gap_end_ms.store(self.gap_end_ms(now_boot_ms), Ordering::Release);

@@ -97,7 +97,7 @@ proptest! {
         assert_stored_matches_twin::<ZSet>(&steps, |zset, (op, number, text), limits| match op {
             0..5 => _ = zset.insert(text, (-300.0_f64).powi(i32::from(*number)), limits),
             5 => _ = zset.remove(text),
-            _ => _ = zset.pop_min(),
+            _ => _ = zset.remove_ranks(0..1, |_, _| ()),
         });
     }
 

@@ -111,7 +111,7 @@ pub struct Frame {
 pub(crate) struct Appended {
     /// The record's frame. When it is acknowledged, the record was applied.
     pub(crate) position: u64,
-    /// Whether the sender is asleep. The caller must call [`Outgoing::wake_sender`] after the batch.
+    /// Whether the sender is asleep. The caller must call `Outgoing::wake_sender` after the batch.
     pub(crate) owes_wake: bool,
 }
 
@@ -345,7 +345,7 @@ impl Outgoing {
     }
 
     /// Wakes the sender if it is asleep.
-    pub fn wake_sender(&self) {
+    pub(crate) fn wake_sender(&self) {
         let waker = {
             let mut buffer = self.buffer.lock();
             buffer.is_asleep = false;
@@ -391,7 +391,7 @@ impl Outgoing {
     }
 
     /// Makes the sender send now, instead of waiting to batch more records.
-    pub fn request_immediate_send(&self) {
+    pub(crate) fn request_immediate_send(&self) {
         let mut buffer = self.buffer.lock();
         buffer.is_hurried = true;
         buffer.wake_batching_sender();

@@ -18,7 +18,7 @@ const EARTH_RADIUS_M: f64 = 6_372_797.560_856;
 /// The alphabet of geohash texts.
 const GEOHASH_ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
 /// Characters of a geohash text.
-pub const GEOHASH_CHARS: usize = 11;
+pub(crate) const GEOHASH_CHARS: usize = 11;
 
 /// A point on the map, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]

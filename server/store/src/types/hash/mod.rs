@@ -179,7 +179,7 @@ impl Hash {
 
     /// All fields in memory, including expired ones, with their deadlines. Inserting them into a new hash in this order
     /// keeps the cursors of scans valid.
-    pub fn iter_with_deadlines(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
+    pub(crate) fn iter_with_deadlines(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
         self.iter_stored_from(0)
     }
 
@@ -316,7 +316,7 @@ impl Hash {
 
     /// Number of fields that have a deadline, passed or not.
     #[must_use]
-    pub fn deadline_count(&self) -> usize {
+    pub(crate) fn deadline_count(&self) -> usize {
         match &self.0 {
             Repr::Packed(_) => 0,
             Repr::Table(table) => table.deadline_count(),

@@ -19,7 +19,7 @@ use super::{bytestr::ByteStr, hashing::MemberHash};
 const PROBE_DISTANCE_MAX: usize = 1024;
 
 /// An entry of the table, which is found by a byte string that it contains.
-pub trait Entry {
+pub(crate) trait Entry {
     /// The key, which must not change while the entry is in a table.
     fn key(&self) -> &[u8];
 
@@ -40,7 +40,7 @@ impl Entry for ByteStr {
 
 /// Entries that are found by their key, and also by an index from 0 to `len() - 1`.
 #[derive(Clone, Debug)]
-pub struct IndexedTable<E> {
+pub(crate) struct IndexedTable<E> {
     slots: SegmentedVec<E>,
     index: HashIndex,
     hash: MemberHash,
@@ -48,7 +48,7 @@ pub struct IndexedTable<E> {
 
 /// The result of a removal.
 #[derive(Debug)]
-pub struct Removed<E> {
+pub(crate) struct Removed<E> {
     /// The entry that was removed.
     pub entry: E,
     /// Its former index.
@@ -66,33 +66,27 @@ impl<E: Entry> Default for IndexedTable<E> {
 impl<E: Entry> IndexedTable<E> {
     /// An empty table.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::with_capacity(0)
     }
 
     /// An empty table that takes `capacity` entries without growing its index.
     #[must_use]
-    pub fn with_capacity(capacity: usize) -> Self {
+    pub(crate) fn with_capacity(capacity: usize) -> Self {
         Self { slots: SegmentedVec::new(), index: HashIndex::with_capacity(capacity), hash: MemberHash::default() }
     }
 
     /// Number of entries.
     #[must_use]
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.slots.len()
-    }
-
-    /// Whether there are no entries.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.slots.len() == 0
     }
 
     /// Index of `key`.
     #[must_use]
     #[inline]
-    pub fn find(&self, key: &[u8]) -> Option<usize> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<usize> {
         self.find_hashed(self.hash_fragment_of(key), key)
     }
 
@@ -109,26 +103,20 @@ impl<E: Entry> IndexedTable<E> {
 
     /// Whether `key` is present.
     #[must_use]
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.find(key).is_some()
-    }
-
-    /// The entry of `key`.
-    #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<&E> {
-        self.at(self.find(key)?)
     }
 
     /// The entry at `index`.
     #[must_use]
     #[inline]
-    pub fn at(&self, index: usize) -> Option<&E> {
+    pub(crate) fn at(&self, index: usize) -> Option<&E> {
         self.slots.get(index)
     }
 
     /// The entry at `index`. Its key must not be changed.
     #[inline]
-    pub fn at_mut(&mut self, index: usize) -> Option<&mut E> {
+    pub(crate) fn at_mut(&mut self, index: usize) -> Option<&mut E> {
         self.slots.get_mut(index)
     }
 
@@ -137,7 +125,7 @@ impl<E: Entry> IndexedTable<E> {
     /// # Panics
     /// If the table already holds 2³² − 1 entries.
     #[inline]
-    pub fn find_or_insert_with(&mut self, key: &[u8], make: impl FnOnce() -> E) -> (usize, bool) {
+    pub(crate) fn find_or_insert_with(&mut self, key: &[u8], make: impl FnOnce() -> E) -> (usize, bool) {
         let fragment = self.hash_fragment_of(key);
         if let Some(index) = self.find_hashed(fragment, key) {
             return (index, false);
@@ -166,12 +154,12 @@ impl<E: Entry> IndexedTable<E> {
     }
 
     /// Removes `key`. The last entry takes its index.
-    pub fn swap_remove(&mut self, key: &[u8]) -> Option<Removed<E>> {
+    pub(crate) fn swap_remove(&mut self, key: &[u8]) -> Option<Removed<E>> {
         self.swap_remove_at(self.find(key)?)
     }
 
     /// Removes the entry at `index`. The last entry takes its place.
-    pub fn swap_remove_at(&mut self, index: usize) -> Option<Removed<E>> {
+    pub(crate) fn swap_remove_at(&mut self, index: usize) -> Option<Removed<E>> {
         let fragment = self.hash_fragment_of(self.slots.get(index)?.key());
         self.index.remove(fragment, index as u32);
         let last = self.slots.len() - 1;
@@ -185,19 +173,13 @@ impl<E: Entry> IndexedTable<E> {
         Some(Removed { entry, index, moved_from: (index != last).then_some(last) })
     }
 
-    /// All entries in order of their indexes. Inserting them into a new table in this order gives the same indexes, so
-    /// a scan's cursor stays valid for the copy.
-    pub fn iter(&self) -> impl Iterator<Item = &E> {
-        self.slots.iter()
-    }
-
     /// Visits up to `count` entries (at least one), and returns the cursor for the next call. Cursor 0 starts a scan,
     /// and is returned at its end.
     ///
     /// The cursor is the number of entries that remain. Entries are visited from the last to the first. A removal moves
     /// the last entry to a lower index, so an entry may be visited twice, but one that exists from the first call to
     /// the last is never missed.
-    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(usize, &E)) -> u64 {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(usize, &E)) -> u64 {
         let len = self.len();
         let from = if cursor == 0 { len } else { usize::try_from(cursor).unwrap_or(len).min(len) };
         let to = from.saturating_sub(count.max(1));
@@ -210,7 +192,7 @@ impl<E: Entry> IndexedTable<E> {
     }
 
     /// Heap bytes owned. Exact for small tables. For large ones the entries' share is estimated from a sample.
-    pub fn memory_usage(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         let stride = (self.len() / MEMORY_SAMPLE_LEN).max(1);
         let sample = (0..self.len()).step_by(stride).filter_map(|index| self.at(index));
         let (count, bytes) = sample.fold((0, 0), |(count, bytes), entry| (count + 1, bytes + entry.heap_bytes()));

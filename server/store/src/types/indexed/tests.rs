@@ -70,9 +70,9 @@ proptest! {
             prop_assert_eq!(table.len(), model.len());
         }
         for number in 0..600 {
-            prop_assert_eq!(table.get(&key(number)).map(|entry| &entry.value), model.get(&key(number)));
+            prop_assert_eq!(table.find(&key(number)).and_then(|at| table.at(at)).map(|entry| &entry.value), model.get(&key(number)));
         }
-        let seen: HashMap<Vec<u8>, u32> = table.iter().map(|entry| (entry.key.to_vec(), entry.value)).collect();
+        let seen: HashMap<Vec<u8>, u32> = table.slots.iter().map(|entry| (entry.key.to_vec(), entry.value)).collect();
         prop_assert_eq!(seen, model);
     }
 
@@ -169,7 +169,7 @@ fn colliding_members_do_not_slow_down_searches() {
         assert!(compared.max() < Some(10));
         assert_eq!(table.hash, MemberHash::Strong);
         for (number, member) in (0..).zip(&members) {
-            assert_eq!(table.get(member).map(|entry| entry.value), Some(number));
+            assert_eq!(table.find(member).and_then(|at| table.at(at)).map(|entry| entry.value), Some(number));
             assert_eq!(table.swap_remove(member).map(|removed| removed.entry.value), Some(number));
         }
     }

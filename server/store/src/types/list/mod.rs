@@ -245,7 +245,7 @@ impl List {
 
     /// The elements from `index` (or the last, if it is beyond) back to the head.
     #[must_use]
-    pub fn iter_back_from(&self, index: usize) -> ListIterBack<'_> {
+    pub(crate) fn iter_back_from(&self, index: usize) -> ListIterBack<'_> {
         match &self.0 {
             Repr::Packed(packed) => ListIterBack::packed(packed, index),
             Repr::Quick(quick) => quick.iter_back_from(index),

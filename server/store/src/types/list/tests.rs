@@ -67,8 +67,8 @@ fn apply(op: Op, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &Encodi
             list.push_back(&value, limits);
             model.push_back(value);
         }
-        Op::PopFront => assert_eq!(list.pop_front(limits).map(ByteStr::into_vec), model.pop_front()),
-        Op::PopBack => assert_eq!(list.pop_back(limits).map(ByteStr::into_vec), model.pop_back()),
+        Op::PopFront => assert_eq!(list.pop_front(limits).map(|popped| popped.as_bytes().to_vec()), model.pop_front()),
+        Op::PopBack => assert_eq!(list.pop_back(limits).map(|popped| popped.as_bytes().to_vec()), model.pop_back()),
         Op::Set(index, value) => {
             assert_eq!(list.set(index, &value, limits), index < model.len());
             if let Some(slot) = model.get_mut(index) {

@@ -26,20 +26,20 @@ pub(super) const PACKED_BYTES_MAX: usize = 1 << 30;
 
 /// A sequence of byte strings in one allocation. An unused one has no allocation.
 #[derive(Clone, Default)]
-pub struct Packed {
+pub(crate) struct Packed {
     buf: Buffer,
 }
 
 impl Packed {
     /// An empty sequence, without an allocation.
     #[must_use]
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self { buf: Buffer(Vec::new()) }
     }
 
     /// An empty sequence with room for `bytes` (header included) that grows at its back.
     #[must_use]
-    pub fn with_back_capacity(bytes: usize) -> Self {
+    pub(crate) fn with_back_capacity(bytes: usize) -> Self {
         let mut buf = Vec::with_capacity(bytes.max(HEADER_LEN));
         buf.resize(HEADER_LEN, 0);
         let mut packed = Self { buf: Buffer(buf) };
@@ -49,7 +49,7 @@ impl Packed {
 
     /// An empty sequence with room for `bytes` (header included) that grows at its front.
     #[must_use]
-    pub fn with_front_capacity(bytes: usize) -> Self {
+    pub(crate) fn with_front_capacity(bytes: usize) -> Self {
         let buf = vec![0; bytes.clamp(HEADER_LEN, PACKED_BYTES_MAX)];
         let start = buf.len();
         let mut packed = Self { buf: Buffer(buf) };
@@ -75,21 +75,21 @@ impl Packed {
     /// Number of elements.
     #[must_use]
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.header_field(4) as usize
     }
 
     /// Whether there are no elements.
     #[must_use]
     #[inline]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Bytes in use: the header and the elements, without gaps.
     #[must_use]
     #[inline]
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         HEADER_LEN + self.encoded_elements().len()
     }
 
@@ -99,25 +99,25 @@ impl Packed {
 
     /// Heap bytes owned.
     #[must_use]
-    pub fn memory_usage(&self) -> usize {
+    pub(crate) fn memory_usage(&self) -> usize {
         self.buf.memory_usage()
     }
 
     /// Bytes that one more element of `len` bytes would use.
     #[must_use]
     #[inline]
-    pub fn entry_bytes(len: usize) -> usize {
+    pub(crate) fn entry_bytes(len: usize) -> usize {
         entry_size(len)
     }
 
     /// Whether the sequence stays below its size limit of 1 GiB with `added_bytes` more.
     #[must_use]
-    pub fn is_safe_to_add(&self, added_bytes: usize) -> bool {
+    pub(crate) fn is_safe_to_add(&self, added_bytes: usize) -> bool {
         self.used_bytes().saturating_add(added_bytes) < PACKED_BYTES_MAX
     }
 
     /// Appends an element.
-    pub fn push_back(&mut self, value: &[u8]) {
+    pub(crate) fn push_back(&mut self, value: &[u8]) {
         let size = entry_size(value.len());
         self.reserve_back(size);
         let at = self.buf.len();
@@ -127,7 +127,7 @@ impl Packed {
     }
 
     /// Prepends an element.
-    pub fn push_front(&mut self, value: &[u8]) {
+    pub(crate) fn push_front(&mut self, value: &[u8]) {
         let size = entry_size(value.len());
         if self.start_offset() - self.buf.len().min(HEADER_LEN) < size {
             self.reserve_front(size);
@@ -140,43 +140,43 @@ impl Packed {
 
     /// The first element.
     #[must_use]
-    pub fn front(&self) -> Option<&[u8]> {
+    pub(crate) fn front(&self) -> Option<&[u8]> {
         self.iter().next()
     }
 
     /// The last element.
     #[must_use]
-    pub fn back(&self) -> Option<&[u8]> {
+    pub(crate) fn back(&self) -> Option<&[u8]> {
         self.iter().next_back()
     }
 
     /// The element at `index`, searched from the nearer end.
     #[must_use]
-    pub fn get(&self, index: usize) -> Option<&[u8]> {
+    pub(crate) fn get(&self, index: usize) -> Option<&[u8]> {
         self.iter_from(index).next()
     }
 
     /// All elements in order.
     #[must_use]
     #[inline]
-    pub fn iter(&self) -> Iter<'_> {
+    pub(crate) fn iter(&self) -> Iter<'_> {
         Iter::new(self.encoded_elements())
     }
 
     /// The elements from `index` on.
     #[must_use]
-    pub fn iter_from(&self, index: usize) -> Iter<'_> {
+    pub(crate) fn iter_from(&self, index: usize) -> Iter<'_> {
         Iter::new(&self.encoded_elements()[self.byte_offset_of(index)..])
     }
 
     /// The elements before `index`, for reading backwards from there.
     #[must_use]
-    pub fn iter_until(&self, index: usize) -> Iter<'_> {
+    pub(crate) fn iter_until(&self, index: usize) -> Iter<'_> {
         Iter::new(&self.encoded_elements()[..self.byte_offset_of(index)])
     }
 
     /// The elements after the last one for which `is_before` returns true. Searches from the end.
-    pub fn iter_after_last_match(&self, is_before: impl Fn(&[u8]) -> bool) -> Iter<'_> {
+    pub(crate) fn iter_after_last_match(&self, is_before: impl Fn(&[u8]) -> bool) -> Iter<'_> {
         let data = self.encoded_elements();
         let mut rest = data;
         while let Some((bytes, before)) = codec::split_last(rest)
@@ -189,13 +189,13 @@ impl Packed {
 
     /// All elements with their positions, which stay valid until the next change.
     #[must_use]
-    pub fn entries(&self) -> Entries<'_> {
+    pub(crate) fn entries(&self) -> Entries<'_> {
         Entries::new(self.encoded_elements())
     }
 
     /// Position of the first element equal to `value`.
     #[must_use]
-    pub fn find(&self, value: &[u8]) -> Option<Position> {
+    pub(crate) fn find(&self, value: &[u8]) -> Option<Position> {
         let data = self.encoded_elements();
         let mut rest = data;
         while let Some((bytes, after)) = codec::split_first(rest) {
@@ -209,7 +209,7 @@ impl Packed {
 
     /// The element at a position, and the position behind it.
     #[must_use]
-    pub fn entry_at(&self, at: Position) -> Option<(&[u8], Position)> {
+    pub(crate) fn entry_at(&self, at: Position) -> Option<(&[u8], Position)> {
         let rest = self.encoded_elements().get(at.0..)?;
         let (bytes, after) = codec::split_first(rest)?;
         Some((bytes, Position(at.0 + rest.len() - after.len())))
@@ -217,7 +217,7 @@ impl Packed {
 
     /// Position of the element at `index`; the end for an index beyond it.
     #[must_use]
-    pub fn position(&self, index: usize) -> Position {
+    pub(crate) fn position(&self, index: usize) -> Position {
         Position(self.byte_offset_of(index))
     }
 
@@ -280,7 +280,7 @@ impl Packed {
 
 /// Where an element starts, until the next change of its sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position(usize);
+pub(crate) struct Position(usize);
 
 impl PartialEq for Packed {
     fn eq(&self, other: &Self) -> bool {
@@ -309,7 +309,7 @@ pub(crate) fn size_class(bytes: usize) -> usize {
 
 /// The elements of a packed sequence, from either end.
 #[derive(Clone, Debug, Default)]
-pub struct Iter<'a> {
+pub(crate) struct Iter<'a> {
     rest: &'a [u8],
 }
 
@@ -342,7 +342,7 @@ impl<'a> DoubleEndedIterator for Iter<'a> {
 
 /// The elements of a packed sequence with their positions.
 #[derive(Clone, Debug)]
-pub struct Entries<'a> {
+pub(crate) struct Entries<'a> {
     rest: &'a [u8],
     total: usize,
 }
@@ -366,7 +366,7 @@ impl<'a> Iterator for Entries<'a> {
 
 impl Packed {
     /// Inserts an element before the one at `at`.
-    pub fn insert_at(&mut self, at: Position, value: &[u8]) {
+    pub(crate) fn insert_at(&mut self, at: Position, value: &[u8]) {
         let size = entry_size(value.len());
         self.resize_byte_range(at, 0, size);
         let offset = self.start_offset() + at.0;
@@ -375,7 +375,7 @@ impl Packed {
     }
 
     /// Replaces the element at `at`, if there is one.
-    pub fn replace_at(&mut self, at: Position, value: &[u8]) {
+    pub(crate) fn replace_at(&mut self, at: Position, value: &[u8]) {
         let Some((old, _)) = self.entry_at(at) else {
             return;
         };
@@ -386,7 +386,7 @@ impl Packed {
     }
 
     /// Removes up to `count` elements from the one at `at` on.
-    pub fn remove_at(&mut self, at: Position, count: usize) {
+    pub(crate) fn remove_at(&mut self, at: Position, count: usize) {
         let rest = self.encoded_elements().get(at.0..).unwrap_or_default();
         let (mut after, mut removed) = (rest, 0);
         while removed < count
@@ -407,12 +407,12 @@ impl Packed {
     }
 
     /// Removes the first `count` elements.
-    pub fn drop_front(&mut self, count: usize) {
+    pub(crate) fn drop_front(&mut self, count: usize) {
         self.remove_at(Position(0), count);
     }
 
     /// Removes the last `count` elements.
-    pub fn drop_back(&mut self, count: usize) {
+    pub(crate) fn drop_back(&mut self, count: usize) {
         let left = self.len().saturating_sub(count);
         let at = self.byte_offset_of(left);
         self.buf.0.truncate(self.start_offset() + at);
@@ -422,7 +422,7 @@ impl Packed {
 
     /// Moves the elements from `index` on into a sequence of their own.
     #[must_use]
-    pub fn split_off(&mut self, index: usize) -> Self {
+    pub(crate) fn split_off(&mut self, index: usize) -> Self {
         let count = self.len().saturating_sub(index);
         let at = self.byte_offset_of(index);
         let tail = Self::from_encoded_elements(&self.encoded_elements()[at..], count);
@@ -431,7 +431,7 @@ impl Packed {
     }
 
     /// Appends all elements of `other`.
-    pub fn append(&mut self, other: &Self) {
+    pub(crate) fn append(&mut self, other: &Self) {
         self.reserve_back(other.encoded_elements().len());
         self.buf.extend_from_slice(other.encoded_elements());
         self.add_count(other.len());
@@ -439,7 +439,7 @@ impl Packed {
 
     /// Removes elements equal to `value`: skips the first `skip` matches, then removes at most `limit`. Returns how
     /// many.
-    pub fn remove_matches(&mut self, value: &[u8], skip: usize, limit: usize) -> usize {
+    pub(crate) fn remove_matches(&mut self, value: &[u8], skip: usize, limit: usize) -> usize {
         let start = self.start_offset();
         let (mut read, mut write, mut seen, mut removed) = (start, start, 0, 0);
         while let Some((bytes, after)) = codec::split_first(&self.buf[read..]) {
@@ -541,7 +541,7 @@ impl Packed {
     }
 
     /// Releases unused room, for a sequence that is not expected to grow soon.
-    pub fn shrink_to_fit(&mut self) {
+    pub(crate) fn shrink_to_fit(&mut self) {
         if size_class(self.used_bytes()) < self.buf.capacity() {
             *self = Self::from_encoded_elements(self.encoded_elements(), self.len());
         }

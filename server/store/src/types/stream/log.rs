@@ -113,7 +113,7 @@ impl Log {
     ///
     /// `fields` may be replaced with a copy, which the caller passes with the next entry.
     #[must_use]
-    pub fn append_encoded(
+    pub(crate) fn append_encoded(
         &mut self,
         id: Id,
         fields: &mut FieldNames,
@@ -160,7 +160,7 @@ impl Log {
 
     /// Returns the last node's field names if they equal `fields`, to share their memory. Otherwise returns `fields`.
     #[must_use]
-    pub fn intern_field_names(&self, fields: FieldNames) -> FieldNames {
+    pub(crate) fn intern_field_names(&self, fields: FieldNames) -> FieldNames {
         match self.nodes.back() {
             Some(node) if fields.memory_usage() <= SHARED_NAMES_BYTES_MAX && node.fields.iter().eq(fields.iter()) => {
                 node.fields.clone()
@@ -254,7 +254,7 @@ impl Log {
 
     /// How many entries were ever added up to an id. `None`: that is not known any more.
     #[must_use]
-    pub fn entries_added_up_to(&self, id: Id) -> Option<u64> {
+    pub(crate) fn entries_added_up_to(&self, id: Id) -> Option<u64> {
         let trimmed = self.added.saturating_sub(self.len as u64);
         let Some(first) = self.first_entry_id() else {
             return (self.added == 0 || id <= self.last_id).then_some(self.added);

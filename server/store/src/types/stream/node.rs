@@ -42,7 +42,7 @@ impl FieldNames {
 
     /// The names in `cells`, of which there are `count`.
     #[must_use]
-    pub fn from_cells(cells: &CellBuf, count: usize) -> Self {
+    pub(crate) fn from_cells(cells: &CellBuf, count: usize) -> Self {
         Self { cells: cells.0.as_slice().into(), count }
     }
 
@@ -88,7 +88,7 @@ pub struct CellBuf(Vec<u8>);
 
 impl CellBuf {
     /// Appends the name of a field. It is never stored as an integer, so that names are compared quickly.
-    pub fn push_name(&mut self, name: &[u8]) {
+    pub(crate) fn push_name(&mut self, name: &[u8]) {
         match u8::try_from(name.len()) {
             Ok(len) if len < LONG_CELL_MARKER => self.0.push(len),
             _ => {
@@ -101,7 +101,7 @@ impl CellBuf {
     }
 
     /// Appends a value.
-    pub fn push_value(&mut self, value: &[u8]) {
+    pub(crate) fn push_value(&mut self, value: &[u8]) {
         let integer = if INTEGER_TEXT_LEN.contains(&value.len()) { number::parse_i64(value) } else { None };
         let Some(integer) = integer else { return self.push_name(value) };
         let bits = 65 - (integer ^ integer >> 63).leading_zeros();
@@ -215,7 +215,7 @@ impl<'a> Entry<'a> {
 
     /// Whether the entry uses its node's shared field names.
     #[must_use]
-    pub const fn has_shared_fields(&self) -> bool {
+    pub(crate) const fn has_shared_fields(&self) -> bool {
         self.names.is_some()
     }
 }
@@ -239,7 +239,7 @@ pub struct Node {
 impl Node {
     /// The id that the ids of the entries are relative to.
     #[must_use]
-    pub const fn base_id(&self) -> Id {
+    pub(crate) const fn base_id(&self) -> Id {
         self.base
     }
 

@@ -119,10 +119,6 @@ impl CompactZSet {
     pub(super) fn partition_point(&self, mut before: impl FnMut(&[u8], f64) -> bool) -> usize {
         self.iter().take_while(|(member, score)| before(member, *score)).count()
     }
-
-    pub(super) fn max_member_bytes(&self) -> usize {
-        self.iter().map(|(member, _)| member.len()).max().unwrap_or(0)
-    }
 }
 
 /// Returns a score's bytes, and how many of them are stored.

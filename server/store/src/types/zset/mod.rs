@@ -157,23 +157,6 @@ impl ZSet {
         Upserted::Added
     }
 
-    /// Converts to the compact form if the set is small enough, for results of ZUNIONSTORE and similar commands.
-    pub fn compact_if_small(&mut self, limits: &EncodingLimits) {
-        let Repr::Indexed(indexed) = &self.0 else {
-            return;
-        };
-        if indexed.len() > limits.zset_max_listpack_entries {
-            return;
-        }
-        let mut compact = CompactZSet::default();
-        for (member, score) in self.iter() {
-            compact.insert(member, score);
-        }
-        if compact.max_member_bytes() <= limits.zset_max_listpack_value {
-            self.0 = Repr::Compact(compact);
-        }
-    }
-
     /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.0 {
@@ -273,22 +256,6 @@ impl ZSet {
             }
         }
         count
-    }
-
-    /// Removes and returns the entry with the lowest score.
-    pub fn pop_min(&mut self) -> Option<(Vec<u8>, f64)> {
-        self.pop_rank(0)
-    }
-
-    /// Removes and returns the entry with the highest score.
-    pub fn pop_max(&mut self) -> Option<(Vec<u8>, f64)> {
-        self.pop_rank(self.len().checked_sub(1)?)
-    }
-
-    fn pop_rank(&mut self, rank: usize) -> Option<(Vec<u8>, f64)> {
-        let mut popped = None;
-        self.remove_ranks(rank..rank.checked_add(1)?, |member, score| popped = Some((member.to_vec(), score)));
-        popped
     }
 
     /// Visits about `count` entries, and returns the cursor for the next call. Cursor 0 starts a scan, and is returned

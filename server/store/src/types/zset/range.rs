@@ -34,12 +34,12 @@ impl ScoreRange {
     }
 
     /// Whether `score` lies below the range.
-    pub fn starts_after(&self, score: f64) -> bool {
+    pub(crate) fn starts_after(&self, score: f64) -> bool {
         score < self.min || (self.min_exclusive && score == self.min)
     }
 
     /// Whether `score` lies above the range.
-    pub fn ends_before(&self, score: f64) -> bool {
+    pub(crate) fn ends_before(&self, score: f64) -> bool {
         score > self.max || (self.max_exclusive && score == self.max)
     }
 
@@ -98,7 +98,7 @@ impl<'a> LexRange<'a> {
     }
 
     /// Whether `member` lies below the range.
-    pub fn starts_after(&self, member: &[u8]) -> bool {
+    pub(crate) fn starts_after(&self, member: &[u8]) -> bool {
         match self.min {
             LexBound::First => false,
             LexBound::Last => true,
@@ -108,7 +108,7 @@ impl<'a> LexRange<'a> {
     }
 
     /// Whether `member` lies above the range.
-    pub fn ends_before(&self, member: &[u8]) -> bool {
+    pub(crate) fn ends_before(&self, member: &[u8]) -> bool {
         match self.max {
             LexBound::First => true,
             LexBound::Last => false,

@@ -23,8 +23,6 @@ enum Op {
     Insert(u16, i8),
     Remove(u16),
     RemoveRanks(u16, u8),
-    PopMin,
-    PopMax,
 }
 
 fn op() -> impl Strategy<Value = Op> {
@@ -32,8 +30,6 @@ fn op() -> impl Strategy<Value = Op> {
         12 => (0u16..600, any::<i8>()).prop_map(|(member, score)| Op::Insert(member, score)),
         4 => (0u16..600).prop_map(Op::Remove),
         1 => (0u16..400, 0u8..40).prop_map(|(start, count)| Op::RemoveRanks(start, count)),
-        1 => Just(Op::PopMin),
-        1 => Just(Op::PopMax),
     ]
 }
 
@@ -72,16 +68,6 @@ fn apply(set: &mut ZSet, model: &mut Model, op: &Op, limits: &EncodingLimits) {
             for (member, _) in &expected {
                 model.0.remove(member);
             }
-        }
-        Op::PopMin => {
-            let expected = model.sorted().into_iter().next();
-            assert_eq!(set.pop_min(), expected);
-            expected.map(|(member, _)| model.0.remove(&member));
-        }
-        Op::PopMax => {
-            let expected = model.sorted().pop();
-            assert_eq!(set.pop_max(), expected);
-            expected.map(|(member, _)| model.0.remove(&member));
         }
     }
 }
@@ -199,9 +185,6 @@ fn thresholds_decide_the_encoding() {
     assert_eq!(set.encoding(), "listpack");
     set.insert(b"c", 1.0, &limits);
     assert_eq!(set.encoding(), "skiplist");
-    set.remove(b"c");
-    set.compact_if_small(&limits);
-    assert_eq!(set.encoding(), "listpack");
     let mut long = ZSet::new();
     long.insert(b"abcde", 1.0, &limits);
     assert_eq!(long.encoding(), "skiplist");

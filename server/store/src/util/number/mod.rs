@@ -17,7 +17,7 @@ const MAX_FLOAT_CHARS: usize = 5 * 1024;
 
 /// Parses a canonical signed 64-bit integer.
 ///
-/// Accepts only the text that [`write_i64`] would print: no plus sign, no leading zeros, no spaces, no `-0`. So an
+/// Accepts only the text that `write_i64` would print: no plus sign, no leading zeros, no spaces, no `-0`. So an
 /// accepted string can be stored as an integer and printed unchanged.
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     // "-9223372036854775808" is the longest.
@@ -182,7 +182,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 /// Appends `value` in decimal.
-pub fn write_i64(out: &mut Vec<u8>, value: i64) {
+pub(crate) fn write_i64(out: &mut Vec<u8>, value: i64) {
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
 }
 
