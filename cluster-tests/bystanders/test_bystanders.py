@@ -219,6 +219,23 @@ class Memory(Case):
         print(f"[{client('DBSIZE') / before:.1%}] ", end="", file=sys.stderr)
         self.assertGreater(client("DBSIZE") / before, 0.98)
 
+    def test_no_key_is_evicted_while_nodes_settle_who_owns_the_slots(self):
+        survivor, *frozen = self.start(3, "--maxmemory 24mb")
+        client = survivor.client()
+        client.all(("SET", key, "v") for key in range(300))
+        client("WAIT", 1, 5000)
+        for node in frozen:
+            node.process.send_signal(signal.SIGSTOP)
+        wait_for("the survivor owns nearly all slots", lambda: survivor.info("cluster_slots_owned") > 16_000)
+        # The messages that pile up for a slow coordinator are far larger than these keys.
+        for thread in Path(f"/proc/{survivor.process.pid}/task").iterdir():
+            if (thread / "comm").read_text() == "coordinator\n":
+                os.setpriority(os.PRIO_PROCESS, int(thread.name), 3)
+        for node in frozen:
+            node.process.send_signal(signal.SIGCONT)
+        self.cluster.settle()
+        self.assertEqual((self.evicted(), client("DBSIZE")), (0, 300))
+
     def test_writes_to_compressed_hashes_stay_near_the_limit(self):
         (node,) = self.start(1, "--maxmemory 32mb --maxmemory-policy noeviction")
         client, page = node.client(), record(random) * 10

@@ -135,6 +135,13 @@ impl Memory {
         charge
     }
 
+    /// Runs `allocate`, and counts the memory that it has allocated as in flight until the returned charge is dropped.
+    pub(crate) fn charge_allocations<T>(self: &Arc<Self>, allocate: impl FnOnce() -> T) -> (T, InFlightCharge) {
+        self.publish_thread_usage();
+        let value = allocate();
+        (value, self.charge(self.meters.unpublished_growth_bytes() as usize))
+    }
+
     /// All memory that is in flight, in bytes.
     pub fn in_flight_bytes(&self) -> u64 {
         let held = self.current_usage();

@@ -6,7 +6,10 @@ use std::{sync::Arc, time::Duration};
 use hashbrown::HashMap;
 use rondache_node::{
     Node,
-    peers::{bus::control::Control, thread::net::ClusterNet},
+    peers::{
+        bus::control::Control,
+        thread::{QueuedControl, net::ClusterNet},
+    },
 };
 use rondache_protocol::bus::identity::Identity;
 use tokio::{sync::mpsc, time::Instant};
@@ -19,7 +22,7 @@ const TICK: Duration = Duration::from_millis(100);
 const BUSY_NOTICE_TTL: Duration = Duration::from_millis(500);
 
 /// Exchanges `Busy` and `Kill` messages, and marks busy members in the routing. Runs as long as the cluster thread.
-pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Receiver<(Identity, Control)>) {
+pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Receiver<QueuedControl>) {
     let tell_others = |message: Control| {
         let view = net.view();
         let others = view.live().map(|member| member.info.identity).filter(|other| *other != node.cluster.identity);
@@ -30,7 +33,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
     loop {
         tokio::select! {
             kills = node.cluster.control.wait_for_kill_requests() => kills.into_iter().map(Control::Kill).for_each(tell_others),
-            Some((from, message)) = messages.recv() => match message {
+            Some((from, message, _)) = messages.recv() => match message {
                 Control::Kill(kind) => node.scripts.busy.kill_on_cluster_message(kind),
                 _ => if busy_until.insert(from, Instant::now() + BUSY_NOTICE_TTL).is_none() {
                     let address = net.view().members.get(&from.id).map(|member| field::display(member.info.addrs.client));

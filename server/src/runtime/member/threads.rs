@@ -5,10 +5,13 @@ use std::{iter::from_fn, sync::Arc, time::Duration};
 use rondache_cluster::storage::Event;
 use rondache_node::{
     Node,
-    peers::{bus::control::Control, routing::guard::HEARTBEAT_INTERVAL_MS, thread::net::ClusterNet},
+    peers::{
+        bus::control::Control,
+        routing::guard::HEARTBEAT_INTERVAL_MS,
+        thread::{QueuedControl, net::ClusterNet},
+    },
     state::progress::StallWatch,
 };
-use rondache_protocol::bus::identity::Identity;
 use rondache_system::clock;
 use tokio::{sync::mpsc, time::sleep};
 
@@ -27,7 +30,7 @@ impl Coordination {
     pub(super) async fn run(
         mut self,
         mut net: ClusterNet,
-        mut control: mpsc::Receiver<(Identity, Control)>,
+        mut control: mpsc::Receiver<QueuedControl>,
         mut events: mpsc::UnboundedReceiver<(u16, Event)>,
     ) {
         let (node, mut statuses) = (self.node.clone(), StatusPublisher::default());
@@ -44,6 +47,8 @@ impl Coordination {
         let mut tick = node.activity.ticks(TICK);
         loop {
             self.execute_outputs(&net).await;
+            // A busy coordinator does not park for seconds, and it frees what other threads have allocated.
+            node.memory.publish_thread_usage();
             if node.shutdown.is_cancelled() {
                 return;
             }
@@ -57,7 +62,7 @@ impl Coordination {
                 Some(first) = control.recv() => {
                     let batch = [first].into_iter().chain(from_fn(|| control.try_recv().ok()));
                     let mut sent = clock::instant();
-                    for (from, message) in batch.take(INPUTS_PER_TURN) {
+                    for (from, message, _charge) in batch.take(INPUTS_PER_TURN) {
                         self.on_control_message(from, message);
                         // In a slow batch, send the pending replies without waiting for the batch's end. A single
                         // message may cover a thousand slots.

@@ -36,7 +36,10 @@ use super::{
     handshakes::HandshakeLimiter,
     stream::{BusStream, DetachedStream},
 };
-use crate::report::logging::LogRateLimiter;
+use crate::{
+    memory::{Memory, budget::InFlightCharge},
+    report::logging::LogRateLimiter,
+};
 
 /// The time limit for reading another node's one-off request (a `Question`), and for answering it.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,8 +56,8 @@ pub type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
 /// A message from the bus port that the cluster thread handles itself.
 #[derive(Debug)]
 pub(crate) enum Inbound {
-    /// A control message and its sender.
-    Control(Identity, Control),
+    /// A control message with its sender. The charge covers the decoded message, so that no key is evicted for it.
+    Control(Identity, Control, InFlightCharge),
     /// A one-off request of another node, for example to join, with its sender and the channel for the answer.
     Question(Peer, Question, oneshot::Sender<Answer>),
 }
@@ -73,6 +76,8 @@ pub(crate) struct BusListener {
     pub(crate) on_refusal: OnRefusal,
     /// Receives control messages and questions. While the channel is full, their connections are not read.
     pub(crate) inbound: mpsc::Sender<Inbound>,
+    /// Counts the control messages that wait for the coordinator.
+    pub(crate) memory: Arc<Memory>,
     /// Limits log lines about rejected connections.
     pub(crate) refusal_log_limiter: Mutex<LogRateLimiter<Option<Discriminant<Refusal>>>>,
     /// When the listener started. The log rate limiter's clock counts from here.
@@ -221,10 +226,14 @@ impl BusListener {
 
     async fn receive_control_messages(&self, mut stream: BusStream, from: Identity) {
         let mut reader = MessageReader::new(CONTROL_FRAME_KIND);
+        let decode = |payload: &[u8]| {
+            let (message, charge) = self.memory.charge_allocations(|| codec::decode(payload).ok());
+            Some(Inbound::Control(from, message?, charge))
+        };
         loop {
-            match reader.next(&mut stream).await {
+            match reader.next_decoded_by(&mut stream, decode).await {
                 Ok(Some(Some(message))) => {
-                    if self.inbound.send(Inbound::Control(from, message)).await.is_err() {
+                    if self.inbound.send(message).await.is_err() {
                         return;
                     }
                 }
@@ -264,13 +273,21 @@ impl MessageReader {
         &mut self,
         stream: &mut BusStream,
     ) -> std::io::Result<Option<Option<T>>> {
+        self.next_decoded_by(stream, |payload| codec::decode(payload).ok()).await
+    }
+
+    async fn next_decoded_by<T>(
+        &mut self,
+        stream: &mut BusStream,
+        decode: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> std::io::Result<Option<Option<T>>> {
         loop {
             let found = match frame::decode(&self.buf, MESSAGE_LEN_MAX) {
                 Ok(found) => found,
                 Err(error) => return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, error)),
             };
             if let Some((frame, used)) = found {
-                let message = if frame.kind == self.kind { codec::decode(frame.payload).ok() } else { None };
+                let message = if frame.kind == self.kind { decode(frame.payload) } else { None };
                 self.buf.drain(..used);
                 return Ok(Some(message));
             }

@@ -127,6 +127,7 @@ async fn listen(
         on_stream,
         on_refusal: Arc::new(|_, _| {}),
         inbound: inbound_sender,
+        memory: Arc::default(),
         refusal_log_limiter: Mutex::new(LogRateLimiter::default()),
         started: Instant::now(),
     });
@@ -283,7 +284,7 @@ async fn control_messages_arrive_in_order_and_unknown_ones_are_skipped() {
     let unknown = to_frame(CONTROL_FRAME_KIND, &(1_000_000_u64, 5_u8)).expect("short");
     stream.send(&[message(1), unknown, message(2)].concat()).await.expect("it is open");
     for digest in [1, 2] {
-        let Some(Inbound::Control(from, message)) = target.inbound.recv().await else { panic!("no message") };
+        let Some(Inbound::Control(from, message, _)) = target.inbound.recv().await else { panic!("no message") };
         assert_eq!((from, message), (node(2), Control::Members(Exchange::Digest(digest))));
     }
 }

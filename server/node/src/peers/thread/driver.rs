@@ -29,11 +29,13 @@ use tokio::{
 };
 
 use super::{
+    QueuedControl,
     joining::{ClusterSearch, JoinResult, SeedPoll},
     net::{ClusterMergeStep, DriverCommand, JoinedCluster},
     reach::Reachability,
 };
 use crate::{
+    memory::budget::InFlightCharge,
     peers::{
         bus::{
             control::{Answer, CONTROL_FRAME_KIND, ClusterDescription, Control, Question, to_frame},
@@ -77,8 +79,8 @@ pub(super) struct DriverChannels {
     pub(super) absent_sender: mpsc::Sender<Identity>,
     pub(super) view: watch::Sender<Arc<View>>,
     pub(super) joined: watch::Sender<Option<JoinedCluster>>,
-    pub(super) control: mpsc::Sender<(Identity, Control)>,
-    pub(super) scripts: mpsc::Sender<(Identity, Control)>,
+    pub(super) control: mpsc::Sender<QueuedControl>,
+    pub(super) scripts: mpsc::Sender<QueuedControl>,
     pub(super) links: ControlLinks,
     pub(super) merges: mpsc::Sender<ClusterMergeStep>,
     pub(super) stats: Arc<GossipStats>,
@@ -425,25 +427,29 @@ impl Driver {
 
     fn on_inbound(&mut self, inbound: Inbound) {
         match inbound {
-            Inbound::Control(from, Control::Members(message)) => {
+            Inbound::Control(from, message, charge) => self.on_control_message(from, message, charge),
+            Inbound::Question(peer, question, answer) => self.on_question(peer, question, answer),
+        }
+    }
+
+    fn on_control_message(&mut self, from: Identity, message: Control, charge: InFlightCharge) {
+        match message {
+            Control::Members(message) => {
                 if self.reach.accepts_gossip_of(from.id) {
                     self.membership.on_exchange(self.now_ms(), from, message);
                 }
             }
-            Inbound::Control(_, Control::Datagram(datagram)) => self.on_tcp_datagram(&datagram),
-            Inbound::Control(_, Control::Doubt(doubted)) => self.reach.start_check(doubted.id),
-            Inbound::Control(_, Control::Yield(winner)) => {
-                _ = self.ends.merges.try_send(ClusterMergeStep::Yield(*winner))
-            }
-            Inbound::Control(_, Control::DatagramKeys(keys)) => self.add_datagram_keys(&keys),
-            Inbound::Control(from, message) => {
+            Control::Datagram(datagram) => self.on_tcp_datagram(&datagram),
+            Control::Doubt(doubted) => self.reach.start_check(doubted.id),
+            Control::Yield(winner) => _ = self.ends.merges.try_send(ClusterMergeStep::Yield(*winner)),
+            Control::DatagramKeys(keys) => self.add_datagram_keys(&keys),
+            message => {
                 let is_about_scripts = matches!(message, Control::Kill(_) | Control::Busy);
                 let queue = if is_about_scripts { &self.ends.scripts } else { &self.ends.control };
-                if queue.try_send((from, message)).is_err() {
+                if queue.try_send((from, message, charge)).is_err() {
                     self.ends.stats.control_dropped.fetch_add(1, Relaxed);
                 }
             }
-            Inbound::Question(peer, question, answer) => self.on_question(peer, question, answer),
         }
     }
 

@@ -59,7 +59,7 @@ use super::{
     problems::Problems,
     status::GossipStats,
 };
-use crate::memory::Memory;
+use crate::memory::{Memory, budget::InFlightCharge};
 
 /// The capacity of the channel from the bus port to the driver. When it is full, the links wait.
 const INBOUND_CHANNEL_CAPACITY: usize = 256;
@@ -152,16 +152,19 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
+/// A control message that waits in a queue, with its sender. Drop the charge after the message.
+pub type QueuedControl = (Identity, Control, InFlightCharge);
+
 /// The thread, and its channels.
 #[derive(Debug)]
 pub struct ClusterThreadHandles {
     /// The handle through which other threads use the cluster thread.
     pub net: ClusterNet,
-    /// Control messages for the coordinator, each with its sender.
-    pub control: mpsc::Receiver<(Identity, Control)>,
+    /// Control messages for the coordinator.
+    pub control: mpsc::Receiver<QueuedControl>,
     /// Control messages about long-running scripts. They bypass the coordinator, which may be blocked on a shard that
     /// such a script has locked.
-    pub scripts: mpsc::Receiver<(Identity, Control)>,
+    pub scripts: mpsc::Receiver<QueuedControl>,
     /// The steps of a merge with another cluster.
     pub merges: mpsc::Receiver<ClusterMergeStep>,
     /// The thread's runtime, for other tasks of the cluster layer. It ends with the thread.
@@ -217,6 +220,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
         on_stream,
         on_refusal,
         inbound: inbound_sender,
+        memory: memory.clone(),
         refusal_log_limiter: std::sync::Mutex::default(),
         started: Instant::now(),
     });
