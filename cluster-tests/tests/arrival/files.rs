@@ -3,6 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use rondache_test_kit::{
+    ports,
     process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
     programs::{self, print_skip_reason},
 };
@@ -123,7 +124,7 @@ fn import_of_a_later_version_refuses_only_unknown_types() {
     };
     for start in [b"REDIS0015\0\x01a\x01v", b"VALKEY081\0\x01b\x01v"] {
         let (is_ok, output) = import(start);
-        assert!(is_ok && output.contains("Verified: 1 keys"), "{output}");
+        assert!(is_ok && output.contains("Verified: 1 key,"), "{output}");
     }
     let (is_ok, output) = import(b"REDIS0015\0\x01c\x01v\x63\x01d\x01v");
     assert!(!is_ok && output.contains("does not exist here (99)"), "{output}");
@@ -223,4 +224,60 @@ fn export_leaves_out_no_database_during_a_failover_or_at_another_port() {
     cluster.nodes[1].kill();
     let (is_done, text) = export(cluster.nodes[0].addr());
     assert!(is_done && text.contains("16 keys"), "{text}");
+}
+
+/// Exports over an earlier backup, and asserts that this fails and keeps that file. Returns the tool's output.
+fn refused_export(node: &NodeProcess) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "earlier").unwrap();
+    let (is_done, text) = run_cli(&format!("export {} --replace --node {}", file.path().display(), node.addr()));
+    assert!(!is_done && fs::read(&file).unwrap() == b"earlier", "{text}");
+    text
+}
+
+#[test]
+fn export_without_a_quorum_succeeds_only_if_every_slot_has_a_holder() {
+    for count in [2, 3] {
+        let (mut cluster, folder) = (ClusterProcess::start(count, &[]), tempfile::tempdir().unwrap());
+        wait_until_slot_tables_agree(&mut cluster.nodes);
+        let mut wire = cluster.nodes[0].connect_raw();
+        fill(&mut wire, 0..100);
+        wire.assert_reply("WAIT 1 0", ":1|");
+        cluster.nodes[1..].iter().for_each(NodeProcess::freeze);
+        let survivor = &cluster.nodes[0];
+        if count == 2 {
+            let (is_done, text) =
+                run_cli(&format!("export {}/all.rdb --node {}", folder.path().display(), survivor.addr()));
+            assert!(is_done && text.contains("100 keys"), "{text}");
+        } else {
+            wait_until("the others are dead", || survivor.status()["live_members"] == 1);
+            assert!(refused_export(survivor).contains("reaches only 1 of 3 members"));
+        }
+    }
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn export_from_a_node_that_is_in_no_cluster_fails() {
+    let mut node = NodeProcess::start(&["--join".to_owned(), format!("127.0.0.1:{}", ports::find_free())]);
+    node.wait_until("it listens", |node| node.admin_get("/livez").is_ok());
+    let text = refused_export(&node);
+    assert!(text.contains("CLUSTERDOWN") || text.contains("TRYAGAIN"), "{text}");
+}
+
+#[test]
+fn import_goes_on_after_a_value_that_is_too_large() {
+    let (file, source) = (tempfile::NamedTempFile::new().unwrap(), NodeProcess::start_standalone(&[]));
+    let mut wire = source.connect_raw();
+    wire.query(&[
+        "RPUSH".to_owned(),
+        "jobs".to_owned(),
+        String::from_iter((0..12 << 20).map(|_| fastrand::alphanumeric())),
+    ]);
+    wire.assert_reply("SELECT 1|SET later v", "+OK|+OK|");
+    assert!(run_cli(&format!("export {} --replace --node {}", file.path().display(), source.addr())).0);
+    let small = NodeProcess::start_standalone(&["--maxmemory", "12mb"]);
+    let (is_done, text) = run_cli(&format!("import {} --node {}", file.path().display(), small.addr()));
+    assert!(!is_done && text.contains("too large for the destination's memory (such as 'jobs')"), "{text}");
+    small.connect_raw().assert_reply("SELECT 1|GET later", "+OK|$1|v|");
 }

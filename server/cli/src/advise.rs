@@ -1,15 +1,13 @@
 //! `rondache advise`: predicts the hit ratio at other cluster sizes, and shows which keys are worth their memory.
 
-use std::{
-    fmt::{self, Write as _},
-    io::{self, Write as _},
-};
+use std::fmt::{self, Write as _};
 
 use rondache_node::advice::{Advice, KeyFamilyStats, ScenarioSize, format_bytes, format_count, format_percent};
 
 use crate::{
     Target,
     client::{Client, ClientError},
+    output::{counted, print, print_sentences},
     render::{bar, format_duration, format_table},
 };
 
@@ -19,18 +17,22 @@ const FAMILIES_MAX: usize = 12;
 /// Prints the advice, as text or as one line of JSON.
 ///
 /// # Errors
-/// The node cannot be reached, or refuses.
+/// The node cannot be reached, refuses, or is in no cluster.
 pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
-    let advice: Advice = Client::connect_or_find_demo(target)?.0.query_json("ADVISE")?;
-    let text =
-        if is_json { serde_json::to_string(&advice).map(|json| json + "\n").ok() } else { render_advice(&advice).ok() };
-    // Ignore a closed output: there is nowhere to report the error.
-    let _ = io::stdout().write_all(text.unwrap_or_default().as_bytes());
-    Ok(())
+    let (mut client, _) = Client::connect_or_find_demo(target)?;
+    if client.status().is_ok_and(|status| status.is_searching_for_cluster()) {
+        return Err(ClientError::NoCluster);
+    }
+    let advice: Advice = client.query_json("ADVISE")?;
+    let printed = match is_json {
+        true => print(&(serde_json::to_string(&advice).unwrap_or_default() + "\n")),
+        false => print_sentences(&render_advice(&advice).unwrap_or_default()),
+    };
+    printed.map_err(ClientError::Output)
 }
 
 fn render_advice(advice: &Advice) -> Result<String, fmt::Error> {
-    let nodes = if advice.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", advice.nodes) };
+    let nodes = counted(advice.nodes as u64, "node", "nodes");
     let limit =
         if advice.is_limited { format!(" of {}", format_bytes(advice.memory_bytes)) } else { ", no limit".to_owned() };
     let mut out = format!(

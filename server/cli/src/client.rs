@@ -102,6 +102,9 @@ pub enum ClientError {
     /// A tool's `--timeout` has passed. The text says what the tool was still waiting for.
     #[error("--timeout has passed: {0}")]
     TimedOut(String),
+    /// The tool's result cannot be written.
+    #[error("standard output: {0}")]
+    Output(#[source] io::Error),
 }
 
 impl ClientError {

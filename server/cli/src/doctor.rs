@@ -20,6 +20,7 @@ use rondache_node::peers::{
 use crate::{
     Target,
     client::{Client, ClientError},
+    output::print_sentences,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,9 +28,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why the check has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DoctorError {
-    /// The node that is asked for the cluster's status cannot be reached, or refuses the request.
+    /// The node that is asked for the cluster's status cannot be reached, or refuses the request. Or the result
+    /// cannot be written.
     #[error("{0}{hint}", hint = if .0.is_transient() { "; a node that is looking for its cluster logs why" } else { "" })]
-    Unreachable(#[from] ClientError),
+    Client(#[from] ClientError),
     /// The check found and printed this many problems.
     #[error("problems found: {0}")]
     Problems(usize),
@@ -72,7 +74,8 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
         obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));
         text.push('\n');
     }
-    let _ = writeln!(io::stdout(), "{text}{}", if problems.is_empty() { "no problems" } else { "" });
+    text += if problems.is_empty() { "no problems\n" } else { "\n" };
+    print_sentences(&text).map_err(ClientError::Output)?;
     if problems.is_empty() { Ok(()) } else { Err(DoctorError::Problems(problems.len())) }
 }
 

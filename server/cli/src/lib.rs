@@ -6,6 +6,7 @@ pub mod advise;
 pub mod client;
 pub mod doctor;
 pub mod orders;
+pub mod output;
 pub mod render;
 pub mod secret;
 pub mod status;

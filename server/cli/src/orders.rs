@@ -1,7 +1,6 @@
 //! `rondache leave`, `rondache stop`, `rondache forget` and `rondache weight`.
 
 use std::{
-    io::{self, Write},
     net::TcpStream,
     thread,
     time::{Duration, Instant},
@@ -12,6 +11,7 @@ use rondache_node::peers::status::MemberStatus;
 use crate::{
     Target,
     client::{Client, ClientError},
+    output::{counted, print, print_sentences},
 };
 
 /// Time between two status requests to a node that leaves.
@@ -57,8 +57,7 @@ pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
         }
         AdminCommand::Weight(target, None) => {
             let reply = Client::connect(target)?.query(&["RONDACHE", "WEIGHT"])?;
-            print_line(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()));
-            Ok(())
+            print(&(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()) + "\n")).map_err(ClientError::Output)
         }
         AdminCommand::Weight(target, Some(weight)) => {
             Client::connect(target)?.query(&["RONDACHE", "WEIGHT", weight])?;
@@ -101,7 +100,7 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     running.retain(|member| !member.state.is_gone());
     let is_running =
         |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, STATUS_POLL_INTERVAL).is_ok();
-    let (count, are_visible) = (running.len(), running.iter().all(is_running));
+    let (count, are_visible) = (running.len() as u64, running.iter().all(is_running));
     // Ignore a broken connection: the only node of a cluster may exit before it replies.
     client
         .query(&["RONDACHE", "STOP"])
@@ -121,9 +120,13 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
         running.retain(is_running);
     }
     print_line(&match are_visible {
-        true => format!("{count} nodes have stopped; the log of each says whether it has saved its keys"),
+        true => format!(
+            "{} stopped; the log of each says whether it has saved its keys",
+            counted(count, "node has", "nodes have")
+        ),
         false => format!(
-            "{count} nodes were told to stop; some may still be saving, because their admin ports cannot be reached"
+            "{} told to stop; some may still be saving, because their admin ports cannot be reached",
+            counted(count, "node was", "nodes were")
         ),
     });
     Ok(())
@@ -131,5 +134,5 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
 
 fn print_line(line: &str) {
     // Ignore a closed output: the command has taken effect anyway.
-    let _ = writeln!(io::stdout(), "{line}");
+    let _ = print_sentences(&format!("{line}\n"));
 }

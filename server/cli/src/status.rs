@@ -49,9 +49,11 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
         };
         let mut out = io::stdout().lock();
         let begin = if options.watches && !options.is_json && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
-        // If stdout is closed, as by `| head`, stop without reporting the failed write.
-        if write!(out, "{begin}{text}").and_then(|()| out.flush()).is_err() || !options.watches {
-            return if status.is_searching_for_cluster() { Err(ClientError::NoCluster) } else { Ok(()) };
+        match write!(out, "{begin}{text}").and_then(|()| out.flush()) {
+            Ok(()) if options.watches => {}
+            // A reader that has gone, as with `| head`, is no error.
+            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return Err(ClientError::Output(error)),
+            _ => return if status.is_searching_for_cluster() { Err(ClientError::NoCluster) } else { Ok(()) },
         }
         drop(out);
         thread::sleep(REFRESH_INTERVAL);

@@ -5,12 +5,11 @@ mod scenes;
 
 use std::{
     fmt::Display,
-    io::{self, Write as _},
     net::SocketAddr,
     sync::mpsc::{Receiver, SyncSender},
 };
 
-use rondache_cli::{DEMO_NODES_MAX, DEMO_PORT, DemoOptions, client::ClientError};
+use rondache_cli::{DEMO_NODES_MAX, DEMO_PORT, DemoOptions, client::ClientError, output::print_sentences};
 use rondache_config::settings::Settings;
 use rondache_node::report::logging;
 use rondache_server::program::start::{RunningNode, StartError};
@@ -25,7 +24,7 @@ pub(crate) const QUEUED_KEY_PRESSES_MAX: usize = 16;
 /// The index of `nothing` in `LOG_LEVELS`. Logging is off, because the scenes cause faults on purpose.
 const LOG_LEVEL_OFF: usize = 4;
 
-const MENU: &str = "\n[s] a stampede   [k] kill a node   [j] a node joins   [t] TTL jitter   [q] or Ctrl-C: quit\n";
+const MENU: &str = "\n[s] a stampede   [k] kill a node   [j] a node joins   [t] TTL jitter   [q] quit\n";
 
 /// Why the demo or one of its scenes has ended early.
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +71,7 @@ pub(crate) fn run(demo: DemoOptions, keys: SyncSender<u8>, pressed: &Receiver<u8
 
 /// Prints a line. Ignores errors, so that the nodes keep running if stdout is closed.
 fn print_line(text: impl Display) {
-    let _ = writeln!(io::stdout(), "{text}");
+    let _ = print_sentences(&format!("{text}\n"));
 }
 
 /// The demo's running nodes. They stop when the process exits.

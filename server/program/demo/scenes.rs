@@ -95,7 +95,7 @@ impl DemoCluster {
     /// Shows a cache stampede without and with the shield. `take` numbers the run, so that each run uses new keys.
     pub(super) fn play_stampede_scene(&self, take: usize) -> Result<(), DemoError> {
         print_line(format_args!(
-            "{STAMPEDE_CLIENTS} clients want the same page, which is not cached. Each sends GET, and on a miss queries\nthe \
+            "{STAMPEDE_CLIENTS} clients want the same page, which is not cached. Each sends GET, and on a miss queries the \
              database and sends SET. The database runs {ORIGIN_CONNECTIONS} queries at a time, of {QUERY_TIME:?} each.\n"
         ));
         self.client()?.query(&["SHIELD", "SET", "shielded:", "WAIT", "1s"])?;

@@ -41,6 +41,9 @@ const CLOCK_SKEW_TOLERANCE_MS: u64 = 1000;
 const BYTES_PER_COMPRESSION_CHECK: usize = 512 * 1024;
 const COMPRESSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// How a node refuses one large value. Smaller ones still fit, unlike after any other `OOM`.
+const VALUE_TOO_LARGE_ERROR: &[u8] = b"OOM command not allowed: this node has no room for a request or value";
+
 /// The state of a transfer that the copiers of all its sources share.
 pub(super) struct Job<'a> {
     pub(super) transfer: &'a Transfer,
@@ -198,6 +201,9 @@ impl<'a> Copier<'a> {
                 Some(error) if error.starts_with(b"BUSYKEY") => report.count_key_already_at_destination(),
                 Some(error) if error.starts_with(b"ERR Bad data") || error.starts_with(b"ERR DUMP payload") => {
                     report.record_skipped_key("the destination does not know their type", key);
+                }
+                Some(error) if error.starts_with(VALUE_TOO_LARGE_ERROR) => {
+                    report.record_skipped_key("their values are too large for the destination's memory", key);
                 }
                 Some(error) => {
                     return Err(self

@@ -61,6 +61,9 @@ pub(crate) fn parse(is_export: bool, mut node: Target, matches: &ArgMatches) -> 
         Some(("redis" | "valkey", rest)) => FileOrServer::Server(parse_server_url(rest, false, matches)?),
         Some(("rediss" | "valkeys", rest)) => FileOrServer::Server(parse_server_url(rest, true, matches)?),
         Some(_) => return Err("a URL must begin with redis:// or rediss://".to_owned()),
+        None if other == "-" => {
+            return Err("name a file: the copy is read twice, so it cannot go through a pipe".to_owned());
+        }
         None if !Path::new(other).exists()
             && other.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) =>
         {

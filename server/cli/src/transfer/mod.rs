@@ -122,8 +122,10 @@ pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<
 /// addresses would otherwise write to Redis.
 fn check_is_rondache(node: &Target) -> Result<()> {
     let problem = "is no Rondache node: --node names the Rondache side, and the URL the other server";
-    let version = ServerConnection::connect(node)?.info_field("server", "rondache_version")?;
-    version.map(drop).ok_or_else(|| TransferError::Other(format!("{} {problem}", node.node)))
+    match ServerConnection::connect(node)?.is_rondache() {
+        true => Ok(()),
+        false => Err(TransferError::Other(format!("{} {problem}", node.node))),
+    }
 }
 
 fn open_with_progress(path: &Path, report: &Report, step: &'static str) -> Result<impl io::Read> {

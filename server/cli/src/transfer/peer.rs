@@ -47,6 +47,9 @@ pub(super) struct ServerConnection {
     /// If the server is a Rondache: the addresses of all members, the next one to try first.
     members: VecDeque<String>,
     cluster_id: String,
+    is_rondache: bool,
+    /// How many members of a Rondache may be missing before keys are. 0 if the user may not read the status.
+    replicas: usize,
 }
 
 impl ServerConnection {
@@ -54,20 +57,29 @@ impl ServerConnection {
     pub(super) fn connect(target: &Target) -> Result<Self> {
         let mut client = Client::connect(target).map_err(with_tls_hint)?;
         // If this first request breaks the connection, add a hint about TLS: only one side may be using it.
-        let (members, cluster_id) = match client.status() {
+        let (members, cluster_id, replicas) = match client.status() {
             Err(error) if error.is_unreachable() => return Err(with_tls_hint(error)),
-            status => status.map(|status| (status.members, status.cluster_id)).unwrap_or_default(),
+            status => status.map(|status| (status.members, status.cluster_id, status.replicas)).unwrap_or_default(),
         };
         let addrs = members.iter().filter_map(|member| member.addrs.for_clients(target.tls.is_some()));
         let members = addrs.filter(|_| members.len() > 1).map(|addrs| addrs.main.to_string()).collect();
         let client = Some((client.with_timeout(REPLY_TIMEOUT), 0));
-        let mut peer =
-            Self { target: target.clone(), client, has_pexpiretime: true, is_cluster: false, members, cluster_id };
+        let mut peer = Self {
+            target: target.clone(),
+            client,
+            has_pexpiretime: true,
+            is_cluster: false,
+            members,
+            cluster_id,
+            is_rondache: false,
+            replicas,
+        };
         let version = peer.info_field("server", "redis_version")?;
         peer.has_pexpiretime =
             version.and_then(|it| it.split('.').next()?.parse().ok()).is_none_or(|major: u32| major >= 7);
         peer.is_cluster = peer.info_field("cluster", "cluster_enabled")?.is_some_and(|enabled| enabled == "1");
-        if peer.is_cluster && peer.info_field("server", "rondache_version")?.is_some() {
+        peer.is_rondache = peer.info_field("server", "rondache_version")?.is_some();
+        if peer.is_cluster && peer.is_rondache {
             return Err(TransferError::Other(format!(
                 "{} redirects clients, and shows only some keys: use the main port",
                 target.node
@@ -79,6 +91,10 @@ impl ServerConnection {
     /// Whether the server follows the rules of Redis Cluster.
     pub(super) fn is_cluster(&self) -> bool {
         self.is_cluster
+    }
+
+    pub(super) fn is_rondache(&self) -> bool {
+        self.is_rondache
     }
 
     /// By how many ms a deadline read from this server may be off. Without PEXPIRETIME it is estimated from the TTL.
@@ -174,6 +190,22 @@ impl ServerConnection {
         Ok(self.info_fields(section)?.into_iter().find(|(name, _)| name == field).map(|(_, value)| value))
     }
 
+    /// Fails if the server is a Rondache on the smaller side of a partition, and some slots have no holder there. Such a
+    /// node serves these slots empty, although the other side still has their keys. Call this after reading.
+    fn check_no_slot_is_cut_off(&mut self) -> Result<()> {
+        let fields = if self.is_rondache { self.info_fields("cluster")? } else { Vec::new() };
+        let count =
+            |field| fields.iter().find(|(name, _)| name == field).and_then(|(_, value)| value.parse::<usize>().ok());
+        match ["cluster_has_majority", "cluster_members_alive", "cluster_members"].map(count) {
+            [Some(0), Some(alive), Some(all)] if alive + self.replicas < all => Err(TransferError::Other(format!(
+                "{} reaches only {alive} of {all} members, so the copy would lack keys. Use another node, or 'rondache \
+                 forget' the members that have ended for good",
+                self.target.node
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// The databases that have keys, each with its number of keys.
     pub(super) fn key_counts_by_db(&mut self) -> Result<Vec<(usize, u64)>> {
         let parse = |(name, value): (String, String)| {
@@ -184,14 +216,15 @@ impl ServerConnection {
         };
         let mut counts: BTreeMap<usize, u64> = self.info_fields("keyspace")?.into_iter().filter_map(parse).collect();
         // On Rondache, use DBSIZE too: INFO omits the keys of a member that does not reply, whereas DBSIZE waits for
-        // that member's failover.
-        for db in 0..if self.members.is_empty() { 0 } else { rondache_store::DATABASES } {
+        // that member's failover. It also fails at a node that is still looking for its cluster.
+        for db in 0..if self.is_rondache { rondache_store::DATABASES } else { 0 } {
             match self.query_in_db(db, &[b"DBSIZE"]) {
                 Ok(Value::Integer(keys)) => _ = counts.insert(db, keys.unsigned_abs()),
                 Err(TransferError::Client(ClientError::Refused { refusal, .. })) if refusal.starts_with("NOPERM") => {}
                 other => _ = other?,
             }
         }
+        self.check_no_slot_is_cut_off()?;
         Ok(counts.into_iter().filter(|(_, keys)| *keys > 0).collect())
     }
 
@@ -223,6 +256,7 @@ impl ServerConnection {
         let mut requests = Requests::default();
         keys.iter().for_each(|key| self.push_dump(&mut requests, key));
         let replies = self.send_with_retries(db, &requests)?;
+        self.check_no_slot_is_cut_off()?;
         keys.iter().zip(replies.chunks(2)).map(|(key, replies)| self.parse_dump_replies(key, replies)).collect()
     }
 

@@ -13,6 +13,7 @@ use rondache_store::rdb::file::quote_key;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Result, TransferError};
+use crate::output::{counted, print_sentences};
 
 /// The time between two lines of progress, if there is no terminal.
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -191,35 +192,37 @@ impl Report {
         if copied.is_err() && state.copied == 0 {
             return copied;
         }
-        let (keys, libraries, seconds) =
-            (HumanCount(state.copied), state.libraries.len(), self.began.elapsed().as_secs_f32());
-        let mut lines = vec![format!("Copied: {keys} keys and {libraries} libraries of functions, in {seconds:.1} s")];
-        let counts = [
-            (state.writes, "Followed", "writes"),
-            (state.expired, "Not copied", "keys, because they had expired"),
-            (state.existing, "Not copied", "keys, because the destination has them already; --replace replaces them"),
+        let (keys, seconds) = (|count| counted(count, "key", "keys"), self.began.elapsed().as_secs_f32());
+        let libraries = counted(state.libraries.len() as u64, "library", "libraries");
+        let mut lines = vec![format!("Copied: {} and {libraries} of functions, in {seconds:.1} s", keys(state.copied))];
+        lines.extend((state.writes > 0).then(|| format!("Followed: {}", counted(state.writes, "write", "writes"))));
+        let skipped = [
+            (state.expired, "they had expired"),
+            (state.existing, "the destination has them already; --replace replaces them"),
         ];
-        let counts = counts.into_iter().filter(|(count, ..)| *count > 0);
-        lines.extend(counts.map(|(count, head, what)| format!("{head}: {} {what}", HumanCount(count))));
+        let skipped = skipped.into_iter().filter(|(count, _)| *count > 0);
+        lines.extend(skipped.map(|(count, reason)| format!("Not copied: {}, because {reason}", keys(count))));
         for (head, reasons) in [("Not copied", &state.left_out), ("Different", &state.different)] {
             lines.extend(reasons.iter().map(|(reason, ReportedKeys(hashes, examples))| {
-                format!(
-                    "{head}: {} keys, because {reason} (such as {})",
-                    HumanCount(hashes.len() as u64),
-                    examples.join(", ")
-                )
+                format!("{head}: {}, because {reason} (such as {})", keys(hashes.len() as u64), examples.join(", "))
             }));
         }
         if state.different.is_empty() && state.left_out.is_empty() && copied.is_ok() {
-            lines.push(format!("Verified: {} keys, no difference", HumanCount(state.compared)));
+            lines.push(format!("Verified: {}, no difference", keys(state.compared)));
         }
         // Ignore a closed output: the exit code still reports the result.
-        let _ = writeln!(io::stdout(), "{}", lines.join("\n"));
+        let _ = print_sentences(&(lines.join("\n") + "\n"));
         copied?;
-        match (state.left_out.is_empty(), state.different.is_empty()) {
-            (true, true) => Ok(()),
-            (false, _) => Err(TransferError::Other("some keys could not be copied".to_owned())),
-            (_, false) => Err(TransferError::Other("the copy differs from its source. Has the destination too little memory, or do clients write to either side?".to_owned())),
-        }
+        let problem = match (state.left_out.is_empty(), state.different.is_empty()) {
+            (true, true) => return Ok(()),
+            (false, _) => "some keys could not be copied",
+            (_, false) if state.existing > 0 => {
+                "the copy differs from its source. Without --replace, keys that exist stay as they are"
+            }
+            (_, false) => {
+                "the copy differs from its source. Has the destination too little memory, or do clients write to either side?"
+            }
+        };
+        Err(TransferError::Other(problem.to_owned()))
     }
 }
