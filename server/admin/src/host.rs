@@ -15,8 +15,9 @@ use rondache_config::settings::Settings;
 use rondache_node::Node;
 use rondache_store::util::glob;
 
-/// Suffixes that public DNS does not have, so an attacker cannot register such a name.
-const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".svc", ".cluster.local", ".internal"];
+/// Suffixes that public DNS does not have, so an attacker cannot register such a name. The last one ends the
+/// names of Compose's networks.
+const PRIVATE_SUFFIXES: [&str; 7] = [".localhost", ".svc", ".local", ".internal", ".lan", ".home.arpa", "_default"];
 
 /// Replies with 403 to a request whose `Host` header may be that of an attacker's web page (DNS rebinding).
 pub(crate) async fn check_host_header(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
@@ -60,8 +61,9 @@ mod tests {
     #[test]
     fn names_that_no_web_page_can_have_are_accepted() {
         let settings = Settings::default();
-        for host in ["localhost:8379", "a.localhost", "127.0.0.1:8379", "[::1]:8379", "[::1]", "10.1.2.3", "cache-1:80"]
-        {
+        let names =
+            ["localhost:8379", "a.localhost", "cache-1:80", "a.b.svc.cluster.local", "a.lan", "a-1.shop_default"];
+        for host in names.into_iter().chain(["127.0.0.1:8379", "[::1]:8379", "[::1]", "10.1.2.3"]) {
             assert!(is_allowed_host(host.as_bytes(), &settings), "{host}");
         }
     }

@@ -126,7 +126,8 @@ fn apply_compat_rules(Directive { name, words, .. }: &Directive, redis: &mut Red
             }
             return Ok(false);
         }
-        ("rename-command", _) => return Err("wrong number of arguments".to_owned()),
+        // An empty variable in `--requirepass $PASSWORD --port 7000` would otherwise make a password of the next flag.
+        ("rename-command", _) | ("requirepass", [_, _, ..]) => return Err("wrong number of arguments".to_owned()),
         ("cluster-enabled", _) if value == "yes" => {
             return Err(
                 "nodes form a cluster by --join; 'rondache import' copies the keys of a Redis Cluster".to_owned()
@@ -373,6 +374,7 @@ mod tests {
             ("databases 64", "there are 16"),
             ("requirepas secret", "did you mean 'requirepass'"),
             ("requirepass \"secret", "unbalanced quotes"),
+            ("requirepass --maxmemory secret", "wrong number of arguments"),
             ("password secret", "did you mean 'requirepass'"),
             ("rename-command FLUSHAL \"\"", "no command 'FLUSHAL'"),
             ("include redis.conf", "include each other"),

@@ -342,6 +342,17 @@ impl Settings {
         if bytes == 0 { 0 } else { bytes.max(CLIENT_BUFFERS_BYTES_MIN) }
     }
 
+    /// One sentence for each size that is so small that its unit was probably forgotten.
+    pub fn implausible_sizes(&self) -> impl Iterator<Item = String> {
+        let sizes = [
+            ("maxmemory", self.maxmemory_bytes, 1 << 20),
+            ("maxmemory-clients", self.maxmemory_clients.try_into().unwrap_or(0), 10_000),
+            ("rebalance-bandwidth", self.cluster.rebalance_bytes_per_s, 10_000),
+        ];
+        let too_small = sizes.into_iter().filter(|(_, bytes, plausible)| (1..*plausible).contains(bytes));
+        too_small.map(|(name, bytes, _)| format!("{name} is only {bytes} bytes"))
+    }
+
     /// Sets the password of the default user, which clients without a user name log in with. Empty: none is needed.
     ///
     /// # Errors

@@ -262,7 +262,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .cluster_wide(),
     Parameter::number(
         "request-deadline",
-        ValueFormat::Duration { max_ms: REQUEST_DEADLINE_MAX_MS as i64 },
+        ValueFormat::Duration { min_ms: texts::TIMEOUT_MS_MIN, max_ms: REQUEST_DEADLINE_MAX_MS as i64 },
         |s| s.cluster.request_deadline_ms as i64,
         |s, ms| s.cluster.request_deadline_ms = ms as u64,
         "How long a request may wait for the owner of its keys, including retries, before it fails.",
@@ -270,17 +270,17 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .cluster_wide(),
     Parameter::number(
         "probe-interval",
-        ValueFormat::duration(),
+        ValueFormat::Duration { min_ms: texts::TIMEOUT_MS_MIN, max_ms: i64::MAX },
         |s| s.cluster.probe_interval_ms as i64,
-        |s, ms| s.cluster.probe_interval_ms = (ms as u64).max(texts::PROBE_INTERVAL_MIN_MS),
+        |s, ms| s.cluster.probe_interval_ms = ms as u64,
         "The time between two probes of other members.",
     )
     .startup_only(),
     Parameter::number(
         "suspicion-timeout",
-        ValueFormat::duration(),
+        ValueFormat::Duration { min_ms: texts::TIMEOUT_MS_MIN, max_ms: i64::MAX },
         |s| s.cluster.suspicion_ms as i64,
-        |s, ms| s.cluster.suspicion_ms = (ms as u64).max(texts::PROBE_INTERVAL_MIN_MS),
+        |s, ms| s.cluster.suspicion_ms = ms as u64,
         "How long a member that missed a probe has to reply before it counts as dead. Longer in large clusters.",
     )
     .startup_only(),

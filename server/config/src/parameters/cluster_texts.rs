@@ -16,8 +16,8 @@ use crate::{
 const SEEDS_MAX: usize = 256;
 /// The longest name of a node, a zone or a cluster, in bytes. Every gossip datagram contains them.
 const NAME_LEN_MAX: usize = 64;
-/// The shortest `probe-interval`.
-pub(super) const PROBE_INTERVAL_MIN_MS: u64 = 10;
+/// The shortest time that may be set to wait for another node. With less, working nodes would seem to have failed.
+pub(super) const TIMEOUT_MS_MIN: i64 = 10;
 
 /// Parses a list of addresses. An empty text means the default.
 pub(super) fn read_listen(text: &str) -> Result<Vec<SocketAddr>, String> {

@@ -23,6 +23,8 @@ pub(crate) enum ValueFormat {
     SizeOrPercent,
     /// A duration, such as `10s`. Stored in ms.
     Duration {
+        /// The shortest allowed duration, in ms.
+        min_ms: i64,
         /// The longest allowed duration, in ms.
         max_ms: i64,
     },
@@ -59,7 +61,7 @@ impl ValueFormat {
 
     /// Any duration.
     pub(super) const fn duration() -> Self {
-        Self::Duration { max_ms: i64::MAX }
+        Self::Duration { min_ms: 0, max_ms: i64::MAX }
     }
 
     pub(super) fn is_duration(&self) -> bool {
@@ -87,9 +89,9 @@ impl ValueFormat {
                 check_range(i64::try_from(bytes).unwrap_or(i64::MAX), *min, i64::MAX)?
             }
             Self::SizeOrPercent => read_size_or_percent(text)?,
-            Self::Duration { max_ms } => read_duration(text, *max_ms)?,
+            Self::Duration { min_ms, max_ms } => read_duration(text, *min_ms, *max_ms)?,
             Self::DurationOrNever if text.eq_ignore_ascii_case("never") => -1,
-            Self::DurationOrNever => read_duration(text, i64::MAX)?,
+            Self::DurationOrNever => read_duration(text, 0, i64::MAX)?,
             Self::Choice(words) => read_choice(text, words)?,
             Self::Text(_) | Self::Lines(_) => return Ok(Value::Text(text)),
         };
@@ -123,8 +125,8 @@ impl ValueFormat {
             },
             Self::Size { .. } => "a size such as 100mb".to_owned(),
             Self::SizeOrPercent => "a size such as 100mb, or a share of maxmemory such as 5%".to_owned(),
-            Self::Duration { max_ms: i64::MAX } => "a duration such as 10s".to_owned(),
-            Self::Duration { max_ms } => format!("a duration such as 10s, up to {}s", max_ms / 1000),
+            Self::Duration { max_ms: i64::MAX, .. } => "a duration such as 10s".to_owned(),
+            Self::Duration { max_ms, .. } => format!("a duration such as 10s, up to {}s", max_ms / 1000),
             Self::DurationOrNever => "a duration such as 1h, or never".to_owned(),
             Self::Choice(words) => format!("one of {}", words.join(", ")),
             Self::Text(like) => (*like).to_owned(),
@@ -140,10 +142,14 @@ fn check_range(number: i64, min: i64, max: i64) -> Result<i64, String> {
     Err(format!("argument must be between {min} and {max} inclusive"))
 }
 
-fn read_duration(text: &str, max_ms: i64) -> Result<i64, String> {
+fn read_duration(text: &str, min_ms: i64, max_ms: i64) -> Result<i64, String> {
     let ms = sizes::parse_duration_ms(text).ok_or("argument must be a whole number with a unit: ms, s, m, h or d")?;
-    check_range(i64::try_from(ms).unwrap_or(i64::MAX), 0, max_ms)
-        .map_err(|_| format!("argument must be {} at most", sizes::show_duration(max_ms.unsigned_abs())))
+    let show = |bound_ms: i64| sizes::show_duration(bound_ms.unsigned_abs());
+    match i64::try_from(ms).unwrap_or(i64::MAX) {
+        ms if ms < min_ms => Err(format!("argument must be {} at least", show(min_ms))),
+        ms if ms > max_ms => Err(format!("argument must be {} at most", show(max_ms))),
+        ms => Ok(ms),
+    }
 }
 
 fn read_switch(text: &str) -> Result<i64, String> {
@@ -187,7 +193,8 @@ mod tests {
             (ValueFormat::Switch, "maybe", "argument must be 'yes' or 'no'"),
             (ValueFormat::Integer { min: 0, max: 9 }, "10", "argument must be between 0 and 9 inclusive"),
             (ValueFormat::Integer { min: 0, max: 9 }, "1.5", "argument couldn't be parsed into an integer"),
-            (ValueFormat::Duration { max_ms: 60_000 }, "61s", "argument must be 1m at most"),
+            (ValueFormat::Duration { min_ms: 10, max_ms: 60_000 }, "61s", "argument must be 1m at most"),
+            (ValueFormat::Duration { min_ms: 10, max_ms: 60_000 }, "0", "argument must be 10ms at least"),
             (ValueFormat::size(), "1x", "argument must be a memory value"),
             (ValueFormat::SizeOrPercent, "200%", "percentage argument must be less or equal to 100"),
             (ValueFormat::SizeOrPercent, "-1%", "argument must be a memory or percent value"),

@@ -165,7 +165,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         },
         "Public host names under which the console and `/cluster` are served without TLS, besides that of `advertise`. \
          Others are rejected, because a malicious web page could use them. IP addresses, names without a dot, and names \
-         that end in `.svc`, `.cluster.local`, `.internal` or `.localhost` need no entry.",
+         that end in `.svc`, `.local`, `.internal`, `.lan`, `.home.arpa`, `.localhost` or `_default` need no entry.",
     ),
     Parameter::number(
         "proto-max-bulk-len",

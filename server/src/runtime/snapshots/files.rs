@@ -225,8 +225,8 @@ impl LastRunFiles {
             if let Some(other) = snapshots_of_other_ports(settings).into_iter().find(is_newer) {
                 let (dump, other) = (dump.display(), other.display());
                 return Err(format!(
-                    "{dump} may be outdated, because {other} is newer; start this node on its former port, or \
-                     'touch {dump}' to load it"
+                    "{dump} may be outdated, because {other} is newer; start this node with its former port and \
+                     flags, or 'touch {dump}' to load the older keys"
                 ));
             }
             remains.accept_or_refuse_snapshot(
