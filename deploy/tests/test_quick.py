@@ -131,10 +131,17 @@ class Chart(Case):
         objects = render(
             "service.type=NodePort", "service.annotations.a=b", "resources.limits.cpu=2", "resources.limits.memory=2Gi",
             "extraEnv[0].name=TZ", "extraVolumes[0].name=audit", "extraVolumeMounts[0].mountPath=/audit",
+            "extraContainers[0].name=proxy", "commonLabels.team=shop", "persistence.enabled=true", "persistence.storageClass=-",
         ).stdout
         resources = '{"limits":{"cpu":2,"memory":"2Gi"},"requests":{"cpu":"500m","memory":"2Gi"}}'
-        for text in ['type: "NodePort"', '"a":"b"', resources, "GracePeriodSeconds: 188", '"TZ"', '"audit"', '"/audit"']:
+        for text in ['type: "NodePort"', '"a":"b"', resources, "GracePeriodSeconds: 188", '"TZ"', '"audit"', '"/audit"', '"proxy"', "team: shop", 'ClassName: ""']:
             self.assertIn(text, objects)
+
+    def test_resources_take_the_usual_quantities_and_never_request_more_than_their_limits(self):
+        for limit, request in ("250m", "250m"), ("0.1", "0.1"), ("1", "500m"):
+            self.assertIn(f'"requests":{{"cpu":"{request}"', render(f"resources.limits.cpu={limit}").stdout)
+        for memory, grace_s in ("1.5Gi", 156), ("2G", 179), ("512Mi", 92):
+            self.assertIn(f"GracePeriodSeconds: {grace_s}\n", render(f"memory={memory}").stdout)
 
     def test_every_duration_needs_a_unit(self):
         names = re.findall(r"### `(.*?)`.*\n\n.*\n\nA duration", SETTINGS)
@@ -155,7 +162,7 @@ class Chart(Case):
             ("nodes=many", "nodes"), ("config.requirepass=word", "use auth.password"), ("config.port=1", "remove it"),
             ("tls.authClients=true", "needs tls.secret"), ("config.maxmemory=2Gi", "write 2gb"),
             ("fullnameOverride=1c", "begin with a letter"), ("invalidator.enabled=true", "invalidator.config needs"),
-            ("config.restore-wait=0.5", "needs a unit"), ("extraEnv[0].value=1", "extraEnv"),
+            ("config.restore-wait=0.5", "needs a unit"), ("config.restore-wait=1h30m", "one whole number"), ("extraEnv[0].value=1", "extraEnv"),
             ("extraVolumes[0].name=data", "choose another"),
         ]:
             ended = render(value)

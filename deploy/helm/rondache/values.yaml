@@ -1,5 +1,5 @@
 image:
-  # Build the image and push it to your registry: see deploy/README.md.
+  # Build the image and push it to your registry: see deploy/README.md. A parent chart's `global` values do not apply.
   repository: rondache
   # Empty: the chart's version.
   tag: ""
@@ -9,18 +9,20 @@ image:
 # The number of nodes. Empty: 3 at first. An upgrade then keeps what `kubectl scale` has set.
 nodes:
 
-# The memory of each node, in Mi or Gi. About three quarters of it hold keys and replicas.
+# The memory of each node, such as 512Mi or 1.5Gi. About three quarters of it hold keys and replicas.
 memory: 1Gi
 # The processors that each node requests. It runs one thread for each, rounded up.
 cpu: 500m
 # The container's `requests` and `limits`. They outrank the two values above. A memory that you give in only one of
-# them applies to both. With a limit of processors below `cpu`, lower `cpu`, too.
+# them applies to both. A limit of processors below `cpu` lowers the request, too.
 resources: {}
 
 # The Service for clients. From outside Kubernetes only the main port works: the others name the addresses of pods.
 service:
   type: ClusterIP
   annotations: {}
+  externalTrafficPolicy: ""
+  loadBalancerClass: ""
   loadBalancerSourceRanges: []
 
 # Any setting of docs/configuration.md, such as `write-acks: 1` or `shield-rules: "page:"`.
@@ -80,6 +82,7 @@ zone:
 persistence:
   enabled: false
   size: 1Gi
+  # Empty: the default class. "-": none, for volumes that you have made yourself.
   storageClass: ""
 
 # The time that a pod has to hand its keys over. Empty: a minute, and a second for each 16 Mi of memory.
@@ -111,7 +114,10 @@ monitoring:
 
 # Empty: the release's name, with "-rondache" unless it contains that.
 fullnameOverride: ""
-# Further entries for the nodes' `env`, `volumes` and `volumeMounts`.
+# Labels for all objects but the pods, which have `podLabels`.
+commonLabels: {}
+# Further entries for the nodes' `containers`, `env`, `volumes` and `volumeMounts`.
+extraContainers: []
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

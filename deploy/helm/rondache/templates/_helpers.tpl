@@ -18,9 +18,8 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "rondache.metadata" -}}
 namespace: {{ .Release.Namespace | quote }}
 labels:
-  {{- include "rondache.selector" . | nindent 2 }}
-  app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
-  app.kubernetes.io/managed-by: {{ .Release.Service }}
+  {{- $own := dict "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service }}
+  {{- merge $own (include "rondache.selector" . | fromYaml) (.Values.commonLabels | default dict) | toYaml | nindent 2 }}
 {{- end -}}
 
 {{- define "rondache.secretName" -}}
@@ -92,9 +91,25 @@ sentinel: 26379
 {{- coalesce ((.Values.resources).limits).memory ((.Values.resources).requests).memory .Values.memory -}}
 {{- end -}}
 
+{{/* Converts a quantity of bytes, such as 1.5Gi, to whole Mi. */}}
+{{- define "rondache.toMi" -}}
+{{- $units := dict "M" 0.9537 "Mi" 1 "G" 953.7 "Gi" 1024 "Ti" 1048576 -}}
+{{- mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[A-Za-z]+" .)) | int -}}
+{{- end -}}
+
 {{- define "rondache.memoryMi" -}}
-{{- $memory := include "rondache.memory" . -}}
-{{- mul (regexFind "[0-9]+" $memory) (hasSuffix "Gi" $memory | ternary 1024 1) -}}
+{{- include "rondache.memory" . | include "rondache.toMi" -}}
+{{- end -}}
+
+{{/* Converts a quantity of processors, such as 0.5 or 500m, to thousandths. */}}
+{{- define "rondache.toMilliCpu" -}}
+{{- mulf (toString . | trimSuffix "m") (toString . | hasSuffix "m" | ternary 1 1000) | int -}}
+{{- end -}}
+
+{{/* Kubernetes refuses a request above the limit. */}}
+{{- define "rondache.cpu" -}}
+{{- $limit := ((.Values.resources).limits).cpu | default .Values.cpu -}}
+{{- lt (include "rondache.toMilliCpu" $limit | int) (include "rondache.toMilliCpu" .Values.cpu | int) | ternary $limit .Values.cpu -}}
 {{- end -}}
 
 {{- define "rondache.confined" -}}

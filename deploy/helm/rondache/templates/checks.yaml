@@ -12,8 +12,8 @@
     {{- fail (printf "config.%s has the units of Redis: write 2gb for 2Gi" $name) }}
   {{- end }}
   {{- $isDuration := regexMatch "^(forget-after|probe-interval|request-deadline|restore-max-age|restore-wait|suspicion-timeout|ttl-jitter-min|upgrade-delay)$" $name }}
-  {{- if and $isDuration (regexMatch "^[-+0.]*[1-9][0-9.e+]*$" (toString $value)) }}
-    {{- fail (printf "config.%s needs a unit, as in 500ms, 10s or 1h" $name) }}
+  {{- if and $isDuration (not (regexMatch "(?i)^(0|never|[0-9]+(ms|s|m|h|d))$" (toString $value))) }}
+    {{- fail (printf "config.%s needs a unit, and one whole number, as in 500ms, 10s or 90m" $name) }}
   {{- end }}
   {{- with get $owned $name }}
     {{- fail (printf "config.%s is set by the chart: use %s instead" $name .) }}

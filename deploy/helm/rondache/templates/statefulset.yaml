@@ -108,7 +108,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
           {{- $memory := include "rondache.memory" . }}
-          {{- $resources := dict "requests" (dict "cpu" (toString .Values.cpu) "memory" $memory) "limits" (dict "memory" $memory) }}
+          {{- $resources := dict "requests" (dict "cpu" (include "rondache.cpu" .) "memory" $memory) "limits" (dict "memory" $memory) }}
           resources: {{ mergeOverwrite $resources (.Values.resources | default dict) | toJson }}
           volumeMounts:
             - { name: config, mountPath: /config, readOnly: true }
@@ -121,6 +121,9 @@ spec:
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
       volumes:
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
@@ -161,6 +164,6 @@ spec:
         accessModes: [ReadWriteOnce]
         resources: { requests: { storage: {{ .Values.persistence.size }} } }
         {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . }}
+        storageClassName: {{ eq . "-" | ternary "" . | quote }}
         {{- end }}
   {{- end }}
