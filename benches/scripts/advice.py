@@ -11,13 +11,17 @@ import gzip
 import json
 import lzma
 import os
+import pathlib
 import random
-import socket
 import struct
 import subprocess
 import sys
 import tempfile
 import time
+
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
+from nodes import StrictClient
 
 MIB = 1 << 20
 # Name, nodes, maxmemory in MiB, and the cluster whose prediction it checks.
@@ -25,7 +29,7 @@ CLUSTERS = [("now", 1, 64, None), ("half", 1, 32, 0), ("double", 1, 128, 0), ("n
 # The values of all keys together. Larger values would make the replay slow.
 TOTAL_BYTES, VALUE_BYTES_MAX = 200 * MIB, 16_000
 DEPTH = 16
-NOISE = memoryview(os.urandom(32 * MIB))
+NOISE = os.urandom(32 * MIB)
 
 
 def read(path, len_max):
@@ -44,24 +48,6 @@ def sizes_of(keys, is_mixed):
     return {key: int(mean * (rng.lognormvariate(-0.5, 1) if is_mixed else 1)) for key in distinct}
 
 
-class Client:
-    def __init__(self, port):
-        self.link = socket.create_connection(("127.0.0.1", port))
-        self.link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.replies = self.link.makefile("rb")
-
-    def pipe(self, requests):
-        encode = lambda words: b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
-        self.link.sendall(b"".join(map(encode, requests)))
-        return [self.reply() for _ in requests]
-
-    def reply(self):
-        line = self.replies.readline()
-        if line[:1] in b"-":
-            sys.exit(f"a node replies {line}")
-        return line if line[:1] != b"$" else None if line[1:2] == b"-" else self.replies.read(int(line[1:]) + 2)
-
-
 @contextlib.contextmanager
 def cluster(program, port, nodes, maxmemory_mib):
     with contextlib.ExitStack() as stack:
@@ -73,13 +59,13 @@ def cluster(program, port, nodes, maxmemory_mib):
             stack.callback(process.kill)
         for _ in range(600):
             with contextlib.suppress(OSError):
-                infos = [Client(port + at).pipe([[b"INFO", b"cluster"]])[0] for at in range(nodes)]
+                infos = [StrictClient(port + at).all([[b"INFO", b"cluster"]])[0] for at in range(nodes)]
                 if all(b"settled:1" in info and b"alive:%d" % nodes in info for info in infos):
                     break
             time.sleep(0.1)
         else:
             sys.exit("a cluster does not form")
-        yield Client(port)
+        yield StrictClient(port)
 
 
 def replay(program, keys, sizes, ttl_ms, keys_per_s):
@@ -91,12 +77,12 @@ def replay(program, keys, sizes, ttl_ms, keys_per_s):
             time.sleep(max(0, began + start / keys_per_s - time.monotonic()))
             batch = keys[start : start + DEPTH]
             for client in clients:
-                replies = client.pipe([[b"GET", b"item:%d" % key] for key in batch])
+                replies = client.all([[b"GET", b"item:%d" % key] for key in batch])
                 hits[client] += len(batch) - replies.count(None)
                 missing = dict.fromkeys(key for key, reply in zip(batch, replies) if reply is None)
                 value = lambda key: NOISE[(at := key * 7919 * 1009 % (len(NOISE) // 2)) : at + sizes[key]]
-                client.pipe([[b"SET", b"item:%d" % key, value(key), *([b"PX", b"%d" % ttl_ms] if ttl_ms else [])] for key in missing])
-        advice = [json.loads(client.pipe([[b"RONDACHE", b"ADVISE"]])[0]) for client in clients]
+                client.all([[b"SET", b"item:%d" % key, value(key), *([b"PX", b"%d" % ttl_ms] if ttl_ms else [])] for key in missing])
+        advice = [json.loads(client.all([[b"RONDACHE", b"ADVISE"]])[0]) for client in clients]
         predicted = lambda name, at: next(it["hit_ratio"] for it in advice[at]["scenarios"] if it["name"] == name)
         return [(hits[client] / len(keys), None if it[3] is None else predicted(it[0], it[3])) for client, it in zip(clients, CLUSTERS)]
 

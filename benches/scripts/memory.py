@@ -18,6 +18,10 @@ import sys
 import tempfile
 import time
 
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
+from nodes import StrictClient, request
+
 import values
 
 MIB = 1 << 20
@@ -25,41 +29,24 @@ ROUNDS = 3
 RONDACHE, VALKEY = sys.argv[1:3]
 
 
-def request(*words):
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
-
-
 def name(number, prefix=b"item"):
     return b"%b:%010d" % (prefix, number)
 
 
-class Server:
+class Server(StrictClient):
     def __init__(self, process, port):
+        super().__init__(port)
         self.process, self.port = process, port
-        self.link = socket.create_connection(("127.0.0.1", port))
-        self.link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.replies = self.link.makefile("rb")
-
-    def reply(self):
-        line = self.replies.readline()
-        if line[:1] in b"-":
-            sys.exit(f"port {self.port}: {line}")
-        if line[:1] == b"$":
-            return None if line[1:2] == b"-" else self.replies.read(int(line[1:]) + 2)[:-2]
-        return line[1:-2]
 
     def pipe(self, requests, depth=50):
         replies, requests = [], iter(requests)
         while batch := list(itertools.islice(requests, depth)):
-            self.link.sendall(b"".join(batch))
+            self.socket.sendall(b"".join(batch))
             replies += [self.reply() for _ in batch]
         return replies
 
-    def ask(self, *words):
-        return self.pipe([request(*(word.encode() for word in words))])[0]
-
     def info(self, field):
-        return dict(line.split(":", 1) for line in self.ask("INFO").decode().splitlines() if ":" in line)[field]
+        return dict(line.split(":", 1) for line in self("INFO").decode().splitlines() if ":" in line)[field]
 
     def status_mib(self, field):
         lines = pathlib.Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
@@ -132,7 +119,7 @@ def kept():
         for program, bytes_per_s in (VALKEY, None), (RONDACHE, rate), (RONDACHE, None):
             with running(program, 100) as server:
                 server.fill(sample, total, bytes_per_s)
-                counts.append(int(server.ask("DBSIZE")))
+                counts.append(int(server("DBSIZE")))
                 peak = server.status_mib("VmHWM")
         bars.append((f"{title}, {size:,} bytes", counts[1] / counts[0]))
         row(title, f"{size:,}", f"{counts[0]:,}", f"{counts[1]:,}", f"{bars[-1][1]:.2f}", f"{counts[2] / counts[0]:.2f}", f"{peak:.0f}")
@@ -200,7 +187,7 @@ def hashes():
                     written += 5000
                     while program == RONDACHE and compressed != (compressed := server.info("compressed_values")):
                         time.sleep(0.1)
-                counts.append(int(server.ask("DBSIZE")))
+                counts.append(int(server("DBSIZE")))
         row(title, f"{counts[0]:,}", f"{counts[1]:,}", f"{counts[1] / counts[0]:.2f}")
 
 
@@ -210,13 +197,13 @@ def cluster():
         sample = shuffled(values.KINDS[title])
         with running(VALKEY, 100) as server:
             server.fill(sample, 200 * MIB)
-            theirs = 3 * int(server.ask("DBSIZE"))
+            theirs = 3 * int(server("DBSIZE"))
         with contextlib.ExitStack() as stack:
             flags = lambda index: ["--join", "127.0.0.1:12345"] if index else []
             nodes = [stack.enter_context(running(RONDACHE, 100, *flags(index), port=12_345 + 10 * index)) for index in range(3)]
             time.sleep(10)
             nodes[0].fill(sample, 750 * MIB, 12 * MIB)
-            ours = int(nodes[0].ask("DBSIZE"))
+            ours = int(nodes[0]("DBSIZE"))
         row(title, f"{theirs:,}", f"{ours:,}", f"{ours / theirs:.2f}")
 
 
@@ -247,7 +234,7 @@ def read(server, keys, count):
     times, requests = [], [request(b"GET", name(key)) for key in random.choices(keys, k=count)]
     for each in requests:
         sent = time.perf_counter()
-        server.link.sendall(each)
+        server.socket.sendall(each)
         server.reply()
         times.append(time.perf_counter() - sent)
     return times
@@ -255,7 +242,7 @@ def read(server, keys, count):
 
 def present(server, count):
     found = server.pipe((request(b"EXISTS", name(key)) for key in range(count)), 500)
-    return [key for key, exists in enumerate(found) if exists == b"1"]
+    return [key for key, exists in enumerate(found) if exists]
 
 
 def spent_us(server, count, work):

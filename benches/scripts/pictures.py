@@ -15,13 +15,16 @@ import json
 import math
 import pathlib
 import random
-import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.request
+
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
+from nodes import StrictClient
 
 DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
 KEYS = [b"page:%d" % number for number in range(100_000)]
@@ -48,29 +51,13 @@ def settle(ports):
     sys.exit("the cluster has not settled")
 
 
-class Client:
-    def __init__(self, port):
-        self.link = socket.create_connection(("127.0.0.1", port), timeout=60)
-        self.replies = self.link.makefile("rb", 1 << 16)
-
-    def reply(self):
-        line = self.replies.readline()
-        kind, rest = line[:1], line[1:-2]
-        if kind == b"$":
-            return None if rest == b"-1" else self.replies.read(int(rest) + 2)
-        assert kind in (b"*", b"+", b":"), line
-        return [self.reply() for _ in range(int(rest))] if kind == b"*" else rest
-
-    def call(self, command):
-        self.link.sendall(command + b"\r\n")
-        return self.reply()
-
+class Client(StrictClient):
     def missing(self, keys):
         """Reads the keys, and returns those without a value. `reply` would be too slow for that."""
-        self.link.sendall(b"MGET %b\r\nPING\r\n" % b" ".join(keys))
+        self.socket.sendall(b"MGET %b\r\nPING\r\n" % b" ".join(keys))
         replies = b""
         while not replies.endswith(b"+PONG\r\n"):
-            replies += self.replies.read1() or sys.exit("the node has ended")
+            replies += self.reader.read1() or sys.exit("the node has ended")
         return [key for key, value in zip(keys, replies[:-7].split(b"$")[1:], strict=True) if value == b"-1\r\n"]
 
 
@@ -132,7 +119,7 @@ def placement():
         # On a busy machine a slow node must not count as dead, because a failover moves slots, too.
         start(port, f"--join=127.0.0.1:{ports[0]}", "--suspicion-timeout=30s")
         settle(ports[:nodes])
-        ranges = Client(ports[0] + 1000).call(b"CLUSTER SLOTS")
+        ranges = Client(ports[0] + 1000)("CLUSTER", "SLOTS")
         # The ports of one node differ by thousands.
         numbers = lambda holders: [(int(holder[1]) - ports[0]) % 1000 for holder in holders]
         tables.append({slot: numbers(holders) for first, last, *holders in ranges for slot in range(int(first), int(last) + 1)})
@@ -160,7 +147,7 @@ def placement():
 def store(client, keys):
     for at in range(0, len(keys), 2000):
         part = keys[at : at + 2000]
-        client.call(b"MSETEX %d %b v EX %d" % (len(part), b" v ".join(part), TTL_S))
+        client("MSETEX", len(part), *(word for key in part for word in (key, b"v")), "EX", TTL_S)
 
 
 def count_misses(port):

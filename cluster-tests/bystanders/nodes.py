@@ -76,6 +76,15 @@ class Client:
             assert replies == b"+OK\r\n" * 1000, replies.replace(b"+OK\r\n", b"")[:200]
 
 
+class StrictClient(Client):
+    """For measurements, which an error reply would spoil."""
+
+    def reply(self):
+        reply = super().reply()
+        assert not isinstance(reply, Refusal), reply
+        return reply
+
+
 class Node:
     def __init__(self, folder, flags, launcher):
         self.folder, self.flags, self.launcher = Path(folder), flags, launcher
