@@ -167,7 +167,8 @@ impl Coordination {
         let whole = joined.facts.whole_databases;
         if self.node.settings.load().cluster.whole_databases != whole {
             tracing::warn!(
-                "the cluster has other whole-databases than this node's settings; those of the cluster apply"
+                "the cluster has other whole-databases than this node's settings; those of the cluster apply, until all \
+                 nodes start with an empty dir"
             );
             let Ok(()) = self.node.settings.update(|settings| {
                 settings.cluster.whole_databases = whole;
