@@ -17,7 +17,8 @@ use crate::{
     topology::{NodeLink, Topology},
 };
 
-/// The wait before a further attempt that could fail for the same reason. A failover takes about a second.
+/// The wait before a retry that could fail for the same reason as the last attempt. The longest wait is well below the
+/// time of a failover, which is about a second.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(10), longest: Duration::from_millis(200) };
 
 /// The number of redirections that are followed without a wait.
@@ -72,8 +73,8 @@ impl Attempts {
                 Some(owner.clone())
             }
             (Some(owner), None) => topology.next_entry_node(topology.main_addr_of(&owner.addr).as_ref()).cloned(),
-            // Use the owner unless the last attempt failed there. If no other node can forward the request, try the
-            // failed owner again from the second retry on.
+            // Use the owner unless the last attempt failed there. Exception: if the nodes do not forward requests, use
+            // the failed owner again from the second retry on.
             (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entry_nodes_forward && self.retries > 1 => {
                 Some(owner.clone())
             }
@@ -172,8 +173,8 @@ impl Inner {
     /// Whether a request may be sent again, although its attempt may have been executed.
     ///
     /// `IfNodeIsGone` resends only if the connection broke, the port refuses new connections, and the node has left the
-    /// slot table. A broken connection alone is not enough: a proxy may still deliver the request. That rule never
-    /// resends a request that went to a main port, which may have forwarded it to the owner.
+    /// slot table. A broken connection alone is not enough: a proxy may still deliver the request. `IfNodeIsGone` never
+    /// resends a request that went to a main port, because that port may have forwarded the request to the owner.
     pub(crate) async fn may_resend(
         &self,
         resend: ResendRule,

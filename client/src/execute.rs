@@ -81,8 +81,8 @@ impl Inner {
         }
     }
 
-    /// Executes a command on the node in this process. Returns `None` if there is none, or it did not execute the
-    /// command.
+    /// Executes a command on the node in this process. Returns `None` if there is no such node, or if the node did not
+    /// execute the command.
     fn execute_locally(&self, cmd: &Cmd) -> Option<Value> {
         let local = self.config.local.as_ref()?;
         // The local executor serves only database 0.

@@ -197,8 +197,8 @@ impl Inner {
         });
     }
 
-    /// Records whether the latest slot table lists a main port (`seen`), which forwards commands to owners. Returns
-    /// whether any slot table so far has listed one.
+    /// `seen` says whether the latest slot table lists a main port, the port that forwards commands to owners. Records
+    /// that, and returns whether any slot table so far has listed a main port.
     pub(crate) fn update_has_main_ports(&self, seen: bool) -> bool {
         self.main_ports.fetch_or(seen, Ordering::Relaxed) || seen
     }

@@ -28,8 +28,8 @@ pub(crate) struct BlockingPool {
     link_config: Arc<LinkConfig>,
 }
 
-/// A connection that is reserved for one blocking command. If it is dropped before the command has ended, it is closed.
-/// Otherwise the node could send an element to a caller that does not wait any more.
+/// A connection that is reserved for one blocking command. Dropping it before the command has ended closes the
+/// connection. If the connection stayed open, the node could send an element to a caller that does not wait any more.
 pub(crate) struct PooledConn {
     pool: Arc<BlockingPool>,
     conn: Option<Conn>,

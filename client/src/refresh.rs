@@ -51,8 +51,8 @@ enum SlotsReply {
 /// nodes are down.
 const FAILED_REFRESH_BACKOFF: Backoff = Backoff { first: Duration::from_millis(5), longest: Duration::from_secs(1) };
 
-/// The task that keeps the topology up to date until the client is closed or dropped. It is dropped if its runtime
-/// ends.
+/// The task that keeps the topology up to date until the client is closed or dropped. The task is dropped if its Tokio
+/// runtime ends.
 struct RefreshTask(Weak<Inner>);
 
 impl Inner {

@@ -5,8 +5,8 @@ use std::future::pending;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-/// Spawns background tasks in the Tokio runtime of the client's first call. If that runtime has ended, as for a static
-/// client in tests, it switches to the current caller's.
+/// Spawns background tasks in the Tokio runtime of the client's first call. If that runtime has ended, the spawner
+/// switches to the current caller's runtime. This happens, for example, to a static client in tests.
 #[derive(Default)]
 pub(crate) struct TaskSpawner {
     /// Locked only to compare and replace the handle.

@@ -31,7 +31,7 @@ impl Progress {
 
     /// Records that a client has finished one request.
     pub fn record_step(&self) {
-        // Sequentially consistent, so that either this sees the wanted count, or the waiting test sees this step.
+        // With `SeqCst`, either this call sees the new `wanted`, or `wait_for_steps` sees this step in `done`.
         if self.done.fetch_add(1, SeqCst) + 1 >= self.wanted.load(SeqCst) {
             self.reached.notify_waiters();
         }

@@ -33,7 +33,8 @@ use tokio::{
 const PLAINTEXT_MARKER: &str = "confidential";
 /// The length of a client's write. The attacker recognises writes by their length.
 const WRITE_LEN: usize = 100 * PLAINTEXT_MARKER.len();
-/// Each side of a bus connection sends a little more than this many bytes as its handshake. They are not attacked.
+/// Each side of a bus connection sends a little more than this many bytes as its handshake. The attacker leaves the
+/// handshake alone.
 const HANDSHAKE_LEN_MIN: usize = 9000;
 
 /// How the attacker tampers with one chunk of bytes that it has read from a connection.

@@ -138,8 +138,8 @@ fn full_node_that_cannot_evict_gets_further_replicas_only_when_it_has_room() {
     let limit = memory_info(&cluster.nodes[1], "used_memory") + 8 * MIB;
     configure(&cluster.nodes[1], "maxmemory", &limit.to_string());
     configure(&cluster.nodes[0], "replicas", "1");
-    // Wait until node 0 has all keys. Both copy at the same pace, so node 1 would have them too if it ignored its
-    // limit.
+    // Wait until node 0 has all keys. Both nodes receive their replicas at the same pace, so node 1 would have all keys
+    // too if it ignored its limit.
     let has_all = |node: &NodeProcess| memory_info(node, "used_memory") > 16_000 * VALUE.len() as u64;
     cluster.nodes[0].wait_until("has all keys", |node| has_all(node));
     assert!(is_within_memory_limit(&cluster.nodes[1], limit + IN_FLIGHT_BYTES));

@@ -16,8 +16,8 @@ use crate::{
 };
 
 const KEYS_PER_PIPELINE: usize = 2000;
-/// An owner waits one second for its replica, and then replies anyway. So only a faster reply proves that the replica
-/// has the deletion.
+/// An owner waits one second for its replica, and then replies anyway. So only a reply within this shorter time proves
+/// that the replica has the deletion.
 const REPLICA_ACK_TIME_MAX: Duration = Duration::from_millis(900);
 const DELETE_ATTEMPTS: usize = 5;
 /// The timeout is long, because INVALIDATE visits every key of the database. The client detects a frozen node

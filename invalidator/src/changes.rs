@@ -131,7 +131,8 @@ impl<'a> ChangeStream<'a> {
         let mut relation = Relation::default();
         let mut tables = self.configured_tables_of(oid).await?;
         if tables.is_empty() {
-            // The current transaction may have created the partition. Wait until it is visible, and look again.
+            // The table may be a partition that the current transaction created. Wait until that transaction is
+            // visible, and look the table up again.
             wait_for_transactions_to_end(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice())
                 .await?;
             tables = self.configured_tables_of(oid).await?;

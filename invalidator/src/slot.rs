@@ -27,8 +27,8 @@ fn own_slots_sql(config: &PostgresConfig) -> String {
     )
 }
 
-/// Tries to take the advisory lock that lets only one invalidator use the replication slot. It ends with the
-/// connection.
+/// Tries to take the advisory lock that lets only one invalidator use the replication slot. The lock is released when
+/// the connection closes.
 pub(crate) async fn try_lock(primary: &mut Connection, config: &PostgresConfig) -> Result<bool> {
     let attempt = format!("pg_try_advisory_lock(hashtextextended('rondache-invalidator {}', 0))", config.publication);
     primary.query_bool(&attempt).await
@@ -74,8 +74,8 @@ pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Ca
         return Err(Error::NotReady(vec![format!("-- Another database has the slot {name}. Change `publication`.")]));
     }
     tracing::warn!("the slot {name} is new or was lost: invalidating all prefixes when open transactions have ended");
-    // Reserve a replication slot for the permanent copy made below. If none were free, each attempt would empty the
-    // cache and then fail.
+    // Reserve a replication slot for the permanent copy made below. Otherwise, if no slot were free for that copy, each
+    // attempt would first empty the cache and then fail.
     primary.query_row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
     let create = format!("SELECT lsn - '0/0' FROM pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
     let [start] = primary.query_row(&create).await?;

@@ -68,7 +68,8 @@ impl Mallctl {
     }
 }
 
-/// The use of a slab, which is a run of pages with blocks of one size, and of all such slabs of its arena.
+/// How full a slab is, and how full all slabs with the same block size in its arena are. A slab is a run of pages with
+/// blocks of one size.
 #[derive(Default)]
 #[repr(C)]
 struct SlabUtilization {
@@ -105,7 +106,8 @@ impl DefragHints for Jemalloc {
         let Some(slab): Option<SlabUtilization> = slab else { return false };
         let is_next = block.addr().wrapping_sub(slab.next_slab) < slab.bytes;
         let is_worthwhile = slab.all_free >= (2 * slab.blocks).max(slab.all_blocks / DEFRAG_FREE_BLOCKS_DIVISOR);
-        // Do not move blocks out of a slab with less than half of the average free space. Such a slab should be filled.
+        // Do not move blocks out of a slab with less than half of the average free space. Such a slab is fuller than
+        // average, so it should receive blocks instead.
         is_worthwhile && !is_next && 2 * slab.free * slab.all_blocks >= slab.all_free * slab.blocks
     }
 

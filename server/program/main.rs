@@ -81,8 +81,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Resolves names only by /etc/hosts and DNS. A static glibc would load the other plugins that /etc/nsswitch.conf names,
-/// which belong to the machine's own glibc, and may crash with it.
+/// Makes glibc resolve host names only by /etc/hosts and DNS. Otherwise the statically linked glibc would load the
+/// other plugins that /etc/nsswitch.conf names. Those plugins are built for the machine's own glibc, and may crash this
+/// program.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "glibc's own interface")]
 fn disable_nss_host_plugins() {

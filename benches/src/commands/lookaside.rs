@@ -12,7 +12,8 @@ use crate::trace::{Access, Trace};
 /// How a trace is replayed.
 #[derive(Debug, Clone)]
 pub struct LookAsideReplay<'a> {
-    /// The most GETs that are sent as one batch. A repeated key starts a new batch, so that it sees the earlier SET.
+    /// The most GETs that are sent as one batch. A repeated key starts a new batch, so that its second GET sees the SET
+    /// that follows a miss of the first.
     pub window: usize,
     /// The number of connections. A key always uses the same one.
     pub connections: usize,
@@ -55,7 +56,7 @@ struct ReplayState<'a> {
     clients: Vec<Client>,
     /// Unsent requests of each connection: SETs for the previous batch's misses, then the next batch's GETs.
     out: Vec<Vec<u8>>,
-    /// For each connection, how many SETs precede the GETs in `out`. `asked` has the accesses behind those GETs.
+    /// For each connection, how many SETs precede the GETs in `out`. `asked` has the trace's access for each GET.
     sets: Vec<usize>,
     asked: Vec<Vec<Access>>,
     values: ValuePool,

@@ -288,8 +288,8 @@ fn start_server(name: &str, program: &std::path::Path, arguments: &str) -> Resul
     Server::start_at(&ServerSpec::new(name, program.to_owned(), arguments), &CorePlacement::unpinned(), free_address()?)
 }
 
-/// A new folder for the files of a cluster. With the files of an earlier run, the cluster would wait for its former
-/// members.
+/// Creates a new folder for the files of a cluster. If the cluster found the files of an earlier run, it would wait for
+/// that run's members.
 fn create_cluster_dir(name: &str) -> Result<PathBuf> {
     let folder = std::env::temp_dir().join(format!("rondache-bench-{}-{name}", std::process::id()));
     std::fs::create_dir_all(&folder).context(|| format!("making {}", folder.display()))?;

@@ -25,7 +25,8 @@ use crate::net::{Reply, ReplySkipper, Value};
 const READ_BUFFER_BYTES: usize = 256 << 10;
 /// The most bytes of a long reply that one `recv` with `MSG_TRUNC` discards without copying them.
 const DISCARD_BYTES_MAX: usize = 8 << 20;
-/// If fewer bytes of a string remain, they are read normally, because discarding costs a system call of its own.
+/// The fewest remaining bytes of a string that are discarded with `MSG_TRUNC`. Fewer bytes are read normally, because
+/// discarding costs a system call of its own.
 const DISCARD_BYTES_MIN: usize = 4 << 10;
 /// The most unanswered requests per connection at a fixed rate. Further ones wait, which adds to their latency.
 const OPEN_LOOP_OUTSTANDING_MAX: u64 = 1024;

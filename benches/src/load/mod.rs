@@ -30,8 +30,8 @@ pub trait Workload {
         1
     }
 
-    /// The end of the request that was just encoded, if it is long and is sent without being copied: copying it for
-    /// every request would make the generator the bottleneck.
+    /// Returns the end of the request that was just encoded, if `encode` left that end out because it is long. The
+    /// caller sends it from the shared buffer: copying it for every request would make the generator the bottleneck.
     fn take_shared_body(&mut self) -> Option<Arc<[u8]>> {
         None
     }

@@ -51,8 +51,8 @@ pub enum Operation {
     Xadd,
     /// `XRANGE myqueue - + COUNT n`, of a stream that was filled before.
     Xrange(u32),
-    /// `XREADGROUP` of one entry, and `XACK` of an earlier one: two requests. The stream is filled for
-    /// [`QUEUE_ENTRIES`](super::prepare::QUEUE_ENTRIES) of them.
+    /// `XREADGROUP` of one entry, and `XACK` of an earlier one: two requests. The stream has enough entries for
+    /// [`QUEUE_ENTRIES`](super::prepare::QUEUE_ENTRIES) such operations.
     Consume,
     /// `EVALSHA` of a rate limiter, which calls three commands on one key.
     Limiter,

@@ -119,8 +119,8 @@ impl ServerSpec {
         own.into_iter().map(str::to_owned).chain(self.arguments.iter().cloned()).collect()
     }
 
-    /// The arguments for a Rondache node. The system chooses the ports that the caller has not set, because the default
-    /// ones follow from the client port and may be in use.
+    /// The arguments for a Rondache node. The operating system chooses the ports that the caller has not set. The
+    /// default ports are not used, because they are derived from the client port and may be in use.
     fn rondache_arguments<'a>(&self, listen: &'a str, threads: &'a str) -> Vec<&'a str> {
         let mut arguments = vec!["--listen", listen, "--threads", threads];
         for flag in ["--redirect-listen", "--admin-listen", "--bus-listen"] {

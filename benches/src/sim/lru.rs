@@ -4,8 +4,8 @@ use std::collections::{HashMap, VecDeque};
 
 use super::Policy;
 
-/// The cache. Its queue has an entry for every access. Entries that a later access of the same key made obsolete are
-/// skipped, and removed once they outnumber the keys.
+/// The cache. `queue` has a record for every access. A later access of the same key makes a record obsolete. Eviction
+/// skips obsolete records. They are removed once `queue` is about four times as long as `entries_max`.
 #[derive(Debug)]
 pub struct Lru {
     entries_max: usize,

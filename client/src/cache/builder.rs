@@ -109,8 +109,9 @@ impl<V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<V, C> {
 }
 
 impl<T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<Option<T>, C> {
-    /// Completes the table with a function that loads many values at once. It returns keys with their values, in any
-    /// order. A key that it leaves out has the value `None`. Each call counts as one load towards the cache's limit.
+    /// Completes the table with a function that loads many values at once. The function returns keys with their values,
+    /// in any order. A key that it leaves out has the value `None`. Each call of the function counts as one load
+    /// towards the cache's `loads_max`.
     pub fn batch_loader<K, E, F, Rows>(
         mut self,
         load: impl Fn(Vec<K>) -> F + Send + Sync + 'static,

@@ -16,7 +16,7 @@ const MAGIC: &[u8] = b"\xc7T";
 /// The most versions of a value (see `TableBuilder::version`) that one key holds.
 pub(super) const VERSIONS_MAX: usize = 4;
 
-/// Until when a value may be used. The times are Unix times, by the clock of the process that has loaded it.
+/// Until when a value may be used. The times are Unix times, by the clock of the process that loaded the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ExpiryTimes {
     /// The end of the TTL.

@@ -52,8 +52,8 @@ type FlightsByKey<V, E> = Mutex<HashMap<Bytes, Weak<Flight<V, E>>>>;
 /// A table's running loads by key, which further callers can join.
 pub(super) struct Flights<V, E>(Arc<FlightsByKey<V, E>>);
 
-/// The shared load of one key. Only its tasks hold strong references, so the flight ends when they do, even if their
-/// runtime shuts down.
+/// The shared load of one key. Only the tasks that run the load hold strong references. So the flight ends with those
+/// tasks, even if they are dropped because their runtime shuts down.
 pub(super) struct Flight<V, E> {
     flights: Arc<FlightsByKey<V, E>>,
     pub(super) name: Bytes,
@@ -91,7 +91,7 @@ impl<V, E> Flights<V, E> {
 }
 
 impl<V, E> Flight<V, E> {
-    /// Whether callers can still join. Otherwise the flight is over, or this process has invalidated the key.
+    /// Whether callers can still join. `false` once the flight is over, or this process has invalidated the key.
     pub(super) fn is_joinable(&self) -> bool {
         self.flights.lock().get(&self.name).is_some_and(|open| std::ptr::eq(open.as_ptr(), self))
     }

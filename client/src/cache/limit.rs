@@ -26,7 +26,7 @@ pub(super) struct Permit {
     /// The address of the loader's `TableState`, to detect a loader that reads its own table.
     table: usize,
     outer: Option<Arc<Self>>,
-    /// The earliest expiry of the cached values that this loader has read. Its result must not outlive them.
+    /// The earliest expiry of the cached values that this loader has read. The loader's result must expire no later.
     pub(super) expiry_cap: Mutex<ExpiryTimes>,
 }
 

@@ -130,7 +130,8 @@ pub(super) struct LoadJob<K, V, E> {
     pub(super) may_wait: bool,
 }
 
-/// A key's lease token, and the values of other table versions in that key, which are written back with the new value.
+/// A key's lease token, and the values that other table versions have stored in that key. Those values are written back
+/// together with the new value.
 type Lease = Result<(Token, Vec<Envelope>), Failure>;
 
 enum NextJobStep {
@@ -228,8 +229,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         while loads.join_next().await.is_some() {}
     }
 
-    /// Asks the store for the key's value or lease token. If several tasks serve the same load, one asks and the others
-    /// wait.
+    /// Asks the store for the key's value or lease token. If several tasks work on the same `Flight`, only one asks,
+    /// and the others wait.
     async fn fetch_value_or_lease(&self, job: &mut LoadJob<K, V, E>) -> NextJobStep {
         if job.flight.is_claimed.swap(true, SeqCst) {
             return if job.flight.progress.borrow().is_over { NextJobStep::Done } else { NextJobStep::Wait };
@@ -313,7 +314,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             let life = settings
                 .expiry_times(ttl, TTL_JITTER_MAX * fastrand::f64(), loaded_at_ms)
                 .capped(*permit.expiry_cap.lock());
-            // Check that the value decodes. Otherwise it would be stored, and still be reloaded on every call.
+            // Check that the value decodes. An undecodable value would be stored, and still be reloaded on every call.
             let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
             if let Err(error) = &payload
                 && self.has_warned.set(()).is_ok()

@@ -26,7 +26,8 @@ pub(super) struct CacheState {
     pub(super) tables: Arc<Listeners>,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
-    /// Its reference count is 1 plus the number of invalidations that are being retried with no caller waiting.
+    /// Counts the late invalidations: those that are being retried with no caller waiting. Each holds a clone, so the
+    /// reference count is their number plus 1.
     late: Arc<()>,
     /// The tail of the queue of invalidations: this channel closes when the last queued invalidation is done.
     last_queued_invalidation: Mutex<Option<oneshot::Receiver<()>>>,

@@ -314,9 +314,9 @@ where
             };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
-            // A call from inside a loader starts its own load task under that loader's permit, even if a task for the
-            // key exists. That task may be queued for the permit that the loader holds, so waiting for it could
-            // deadlock.
+            // A call from inside a loader starts its own load task under that loader's permit, even if another task for
+            // the key exists. The other task may be queued for the permit that the loader holds, so waiting for the
+            // other task could deadlock.
             if is_new || self.core.cache.limit.borrowable_permit(call.outer.as_ref()).is_some() {
                 jobs.push(LoadJob { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
             }
@@ -324,16 +324,16 @@ where
         self.core.spawn_jobs(jobs, call.outer.as_ref());
     }
 
-    /// Takes the result of the key's shared load if it was still current after this call began. Otherwise keeps
-    /// watching the load, unless it is over.
+    /// Takes the result of the key's shared load if that result was known to be current at some time after this call
+    /// began. Otherwise keeps watching the load, unless the load is over.
     fn take_flight_result(&self, wanted: &mut KeyLookup<K, V, E>, call: &CallContext) -> Result<(), TableError<E>> {
         let Some(flight) = wanted.flight.take() else { return Ok(()) };
         let progress = flight.borrow();
         let result = match &progress.result {
             Some(result) if progress.valid_at > call.began_at => result.clone(),
             // The load failed, but began before this call. Accept the failure if an expired value can be returned
-            // instead, or after a timeout, panic or full queue. Otherwise load again: the loader's own error, such as
-            // "not found", may be outdated.
+            // instead, or if the failure is a timeout, a panic or a full queue. In the remaining case the loader itself
+            // returned the error. Such an error, like "not found", may be outdated, so load again.
             Some(Err(error)) if wanted.expired.is_some() || !matches!(error, TableError::Load(_)) => Err(error.clone()),
             _ if Instant::now() >= call.until => Err(TableError::TimedOut(self.deadline)),
             _ => {

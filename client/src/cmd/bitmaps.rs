@@ -22,8 +22,8 @@ commands! {
     /// length in bytes. All keys must be in one slot.
     bitop(operation: &str, to: impl ToArg, keys: impl ToArgs) -> u64 =
         Cmd::new("BITOP").arg(operation).arg(to).add_args(keys);
-    /// Reads and changes integers inside a string. Returns one number for each operation, or `None` if it failed
-    /// because of an overflow.
+    /// Reads and changes integers inside a string. Returns one result for each operation: a number, or `None` if that
+    /// operation failed because of an overflow.
     bitfield(key: impl ToArg, operations: impl IntoIterator<Item = BitFieldOp>) -> Vec<Option<i64>> =
         bitfield_command(key, operations.into_iter().collect());
 }

@@ -20,8 +20,8 @@ commands! {
     /// Stores a field if it does not exist. Returns whether it was stored.
     hset_nx(key: impl ToArg, field: impl ToArg, value: impl ToArg) -> bool =
         Cmd::new("HSETNX").arg(key).arg(field).arg(value);
-    /// Stores several fields with a TTL, or on the condition that all or none of them exist. Returns whether they were
-    /// stored.
+    /// Stores several fields with a TTL, a condition or both. The condition requires that all of the fields exist, or
+    /// that none does. Returns whether the fields were stored.
     hset_with(key: impl ToArg, fields: impl IntoIterator<Item = (impl ToArg, impl ToArg)>, options: impl Into<SetOptions>) -> bool =
         options.into().add_to_hsetex(Cmd::new("HSETEX").arg(key)).counted_pairs("FIELDS", fields);
     /// Returns the values of several fields, in their order.

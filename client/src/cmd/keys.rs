@@ -44,7 +44,7 @@ commands! {
     /// Renames a key if the new name does not exist. Both names must be in the same slot. Returns whether it was
     /// renamed.
     rename_nx(key: impl ToArg, new: impl ToArg) -> bool = Cmd::new("RENAMENX").arg(key).arg(new);
-    /// Copies the value of a key to another key in the same slot. Returns `false` if that key exists and `replace` is
+    /// Copies the value of a key to the key `to` in the same slot. Returns `false` if `to` exists and `replace` is
     /// false.
     copy(key: impl ToArg, to: impl ToArg, replace: bool) -> bool =
         Cmd::new("COPY").arg(key).arg(to).flag("REPLACE", replace);

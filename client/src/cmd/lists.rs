@@ -36,8 +36,8 @@ commands! {
     /// Removes elements that are equal to `value`, and returns how many. A positive `count` removes the first `count`
     /// of them, a negative one the last, and 0 removes all.
     lrem(key: impl ToArg, count: i64, value: impl ToArg) -> u64 = Cmd::new("LREM").arg(key).arg(count).arg(value);
-    /// Inserts an element before or after `pivot`, and returns the length of the list. Returns -1 if there is no such
-    /// element.
+    /// Inserts an element before or after `pivot`, and returns the length of the list. Returns -1 if `pivot` is not in
+    /// the list.
     linsert(key: impl ToArg, before: bool, pivot: impl ToArg, value: impl ToArg) -> i64 =
         Cmd::new("LINSERT").arg(key).arg(if before { "BEFORE" } else { "AFTER" }).arg(pivot).arg(value);
     /// Returns the index of the first element that is equal to `value`.

@@ -97,9 +97,9 @@ commands! {
     /// Gives pending entries to another consumer, if they were delivered at least `min_idle` ago.
     xclaim<T>(key: impl ToArg, group: impl ToArg, consumer: impl ToArg, min_idle: Duration, ids: impl ToArgs) -> Vec<(String, T)> =
         Cmd::new("XCLAIM").arg(key).arg(group).arg(consumer).arg(min_idle.as_millis()).add_args(ids);
-    /// Gives up to `count` pending entries from the id `start` on to another consumer, if they were delivered at least
-    /// `min_idle` ago. Returns the `start` for the next call, which is `0-0` at the end, the entries, and the ids of
-    /// pending entries that do not exist any more.
+    /// Transfers pending entries to `consumer` if they were delivered at least `min_idle` ago. Begins at the id
+    /// `start`, and transfers at most `count`. Returns three things: the `start` for the next call (`0-0` at the end),
+    /// the transferred entries, and the ids of pending entries that do not exist any more.
     xautoclaim<T>(key: impl ToArg, group: impl ToArg, consumer: impl ToArg, min_idle: Duration, start: impl ToArg, count: u64) -> (String, Vec<(String, T)>, Vec<String>) =
         Cmd::new("XAUTOCLAIM").arg(key).arg(group).arg(consumer).arg(min_idle.as_millis()).arg(start).arg("COUNT").arg(count);
     /// Returns the number of pending entries, the first and the last id, and the number for each consumer.

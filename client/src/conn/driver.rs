@@ -141,7 +141,8 @@ struct SocketLoop<'a, S> {
     replies: Vec<Value>,
     wakers: Vec<Waker>,
     got_reply: bool,
-    /// Whether this task has already yielded once before the next write, to let other tasks add their requests to it.
+    /// Whether this task has already yielded before the next write. It yields once, so that other tasks can add their
+    /// requests to that write.
     has_yielded_before_write: bool,
     timer: Pin<Box<Sleep>>,
     timer_at: Instant,

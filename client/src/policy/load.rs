@@ -34,7 +34,7 @@ struct Estimators {
 }
 
 impl NodeLoad {
-    /// Starts without samples. A read that is slower than the latency quantile `hedge_quantile` may also be sent to a
+    /// Starts without samples. `hedge_quantile` is the latency quantile beyond which a read may also be sent to a
     /// second node.
     #[must_use]
     pub(crate) fn new(hedge_quantile: f64) -> Self {

@@ -11,7 +11,7 @@ use crate::{
     runtime::TaskSpawner,
 };
 
-/// The largest number of nodes. Beyond it, nodes that are not in the current topology are removed.
+/// The limit on known nodes. When it is reached, the nodes that no topology and no running call uses are removed.
 const LINKS_MAX: usize = 1024;
 
 /// The known nodes by address. Old nodes are kept, so that the client can reconnect through them if all seeds and all

@@ -211,7 +211,8 @@ async fn local_memory_follows_the_node() {
 async fn user_who_may_only_read_and_write_has_a_cache() {
     let (_node, admin, proxy) = start_node_with_proxy().await;
     run_command(&admin, "ACL SETUSER app resetkeys ~app:* -client|tracking").await;
-    // Let `admin` take the key's lease. The table's GET must not wait for it, which would stall the shared connection.
+    // Let `admin` take the key's lease. The table's GET must not wait for `admin` to load the value: a waiting GET
+    // would stall the shared connection.
     run_command(&admin, "SHIELD SET app: WAIT 30s LEASE 60s").await;
     run_command(&admin, "GET app:user:7").await;
     for client in [proxy.builder().build().await.unwrap(), proxy.builder().build_lazy().unwrap()] {

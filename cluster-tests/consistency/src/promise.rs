@@ -86,7 +86,8 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
     }
 }
 
-/// Whether a cache's last value may come from a load that took longer than `LEASE`, from its `GET` to its `SET`.
+/// Whether the last value in a cached key's history may come from a slow load. A load is slow if it took longer than
+/// `LEASE` from its `GET` to its `SET`.
 fn may_end_with_slow_load(KeyHistory { history, .. }: &KeyHistory) -> bool {
     let Some(last) = history.last() else { return false };
     history.iter().filter(|set| set.could_be_source_of(last)).any(|set| {
@@ -111,8 +112,8 @@ fn history_without_allowed_anomalies(
                 && request.sent < event.onset.end
         };
         history.iter_mut().filter(is_recent).for_each(|request| request.outcome = Outcome::Unknown);
-        // Allow for an extra DEL: when a frozen node continues, the cluster deletes the strings that its lost writes
-        // had replaced.
+        // Allow for an extra DEL. When a frozen node continues, the cluster deletes the string keys that the node's
+        // lost writes had overwritten.
         if event.fault == Fault::Freeze && matches!(record.workload, Workload::Register | Workload::Lock) {
             let (machine, sent) = (event.victim, event.repair);
             history.push(Request { machine, command: Command::Del, outcome: Outcome::Unknown, sent, ended: sent });

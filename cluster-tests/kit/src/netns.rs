@@ -10,7 +10,8 @@ use std::{
 /// Namespaces on one bridge. They are removed when the value is dropped.
 #[derive(Debug)]
 pub struct Network {
-    /// Distinguishes the names of this network from those of other tests. A name has at most 15 bytes.
+    /// The prefix of this network's interface and namespace names, which distinguishes them from those of other tests.
+    /// It is short, because an interface name has at most 15 bytes.
     tag: String,
     /// The third byte of the network's addresses.
     subnet: u8,
@@ -93,8 +94,8 @@ impl Network {
         Ok(())
     }
 
-    /// Makes a host name resolve to `addrs` on one machine. A running process sees the change only if this was also
-    /// called before it started.
+    /// Makes a host name resolve to `addrs` on one machine. A running process sees the change only if this function was
+    /// also called for that machine before the process started.
     ///
     /// # Errors
     /// The file cannot be written.

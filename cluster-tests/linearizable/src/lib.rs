@@ -44,9 +44,10 @@ impl Action {
 /// One operation on one key.
 ///
 /// A client's operations take effect in the order in which it has sent them, even if it has sent several at once (a
-/// pipeline). If they have the same call time, their order in the history counts. There is one exception: a read does
-/// not delay later operations. If its reply was lost and it is sent again, it may see the effects of operations that
-/// were sent after it.
+/// pipeline). Operations with the same call time are ordered by their position in the history.
+///
+/// There is one exception: the client's later operations may take effect before a read. A read whose reply was lost is
+/// sent again, and may then see the effects of those later operations.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     /// The client.

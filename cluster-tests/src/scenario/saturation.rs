@@ -96,7 +96,8 @@ pub async fn run(lasting: Duration) -> Result<Report, WireError> {
     let_time_pass(lasting).await;
     let busy_percent = ProcessorTime::now()?.busy_percent_since(&used);
     let (clients, lasted) = (clients.finish().await, began.elapsed());
-    // A false suspicion takes seconds to have an effect, so wait for those that started under the load.
+    // A false suspicion takes seconds to have an effect. Wait, so that suspicions which began under the load are
+    // counted.
     let_time_pass(Duration::from_secs(3)).await;
     let suspicion_counters = SuspicionCounters::read_from(&cluster.nodes)?.since(before);
     Ok(Report { lasted, busy_percent, clients, suspicion_counters })

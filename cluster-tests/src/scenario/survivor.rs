@@ -9,7 +9,8 @@ use super::{find_key_owned_by, key};
 use crate::wire::{Conn, WireError};
 
 const KEYS: u64 = 200;
-/// Longer than the clients' `IO_TIMEOUT`, so that a command that waits instead of being refused fails the test.
+/// The nodes' `--request-deadline`. It is longer than the clients' `IO_TIMEOUT`, so the test fails if a command waits
+/// instead of being refused.
 const REQUEST_DEADLINE: &str = "60s";
 
 /// The result.
@@ -18,8 +19,8 @@ pub struct Report {
     /// The replies to reads that were sent before the survivor knew of both deaths. Some may succeed: if one death was
     /// noticed first, the survivor still counted a quorum and may have taken over that node's slots.
     pub waiting_reads: Vec<String>,
-    /// Commands that write, or that use keys of the dead nodes, with the replies at the main port and at the redirect
-    /// port.
+    /// Pairs of a command and its reply. The commands write, or use keys of the dead nodes. They were sent to the main
+    /// port and to the redirect port.
     pub refused: Vec<(String, String)>,
     /// The longest time that a command in `refused` waited for its reply.
     pub slowest: Duration,

@@ -25,14 +25,14 @@ pub const SENT_CHANGES_MAX: usize = 16 * 1024;
 /// Stands for all databases in a [`Kind::Flush`].
 pub const ALL_DATABASES: u8 = u8::MAX;
 
-/// The `hash` of a [`Kind::Flush`] that really deleted every key. Any other hash only means "unknown keys changed".
-/// That does not delete the other node's lists, sets, sorted sets and streams, which may be queues.
+/// The `hash` of a [`Kind::Flush`] that really deleted every key. Any other hash only means "unknown keys changed". A
+/// flush with another hash does not delete the other node's lists, sets, sorted sets and streams, which may be queues.
 pub const FULL_FLUSH_HASH: u64 = 1;
 
 /// The latest epochs of a slot's data, each with the count of effects at which it began. The present one comes first.
 ///
-/// No two owners use the same epoch. So two nodes that share an epoch had the same data until the first of them left
-/// it.
+/// No two owners use the same epoch. So if an epoch is in the histories of two nodes, they had the same data up to the
+/// lower of their two effect counts in that epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EpochHistory(pub Vec<SlotPosition>);
 
@@ -178,8 +178,8 @@ impl ChangeList {
 pub struct OutdatedKeys {
     /// The age in ms of the losing owner's latest change, by database and key hash. The hash is `None` for a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
-    /// The entries for changes that outdate a key of any type, in the format of `theirs`. Partial edits and "unknown
-    /// keys changed" are left out, because they must not delete a list, set, sorted set or stream.
+    /// As `theirs`, but only for changes that outdate a key of any type. `Kind::Edit`, and flushes that only mean
+    /// "unknown keys changed", are left out, because they must not delete a list, set, sorted set or stream.
     of_any_type: HashMap<(u8, Option<u64>), u32>,
     /// How many ms ago the winning owner last replaced or deleted each key.
     mine: HashMap<(u8, Option<u64>), u32>,

@@ -54,11 +54,12 @@ pub struct WriteId {
 impl WriteId {
     const COUNT_BITS: u32 = 56;
 
-    /// Returns the `number` of the first request in `counts`. The following requests have consecutive numbers.
+    /// Returns the `number` for the request whose counter is `counts.start`. The other requests in `counts` have the
+    /// following numbers.
     ///
-    /// `settled` is the oldest count that may still be retried. The number's top byte `w` passes this on: requests that
-    /// are at least 2^w counts older will never be retried, so owners and replicas may forget their replies. An id with
-    /// `w` = 0 makes no such promise, and later ids make none about it.
+    /// `settled` is the counter of the oldest request that may still be retried. The number's top byte `w` encodes that
+    /// bound: a request whose counter is at least 2^w below this id's will never be retried, so owners and replicas may
+    /// forget its reply. An id with `w` = 0 rules out no retry, and no later id rules out a retry of it.
     pub fn number_with_window(counts: std::ops::Range<u64>, settled: u64) -> u64 {
         let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
         u64::from(window) << Self::COUNT_BITS | counts.start

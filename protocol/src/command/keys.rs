@@ -82,8 +82,8 @@ pub struct KeySpec {
 pub enum BeginSearch {
     /// At this argument.
     Index(i16),
-    /// After this word. The search starts at an argument and goes forwards, or backwards if the start counts from the
-    /// end.
+    /// After the argument `word`. The search for it starts at `start_from` and goes forwards. A negative `start_from`
+    /// counts from the end, and the search goes backwards.
     Keyword {
         /// The word, uppercase; arguments match it in any case.
         word: &'static str,

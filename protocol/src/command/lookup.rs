@@ -51,7 +51,7 @@ const fn lowercase(word: u64) -> u64 {
         u64::from_ne_bytes([byte; 8])
     }
     let low_bits = word & repeat_byte(0x7f);
-    // The first sum sets the top bit of each byte that is `A` or above, and the second sum of each byte above `Z`.
+    // `from_a` has the top bit set in each byte that is `A` or above. `beyond_z` has it set in each byte above `Z`.
     let from_a = low_bits + repeat_byte(0x80 - b'A');
     let beyond_z = low_bits + repeat_byte(0x80 - b'Z' - 1);
     let is_upper = (from_a ^ beyond_z) & !word & repeat_byte(0x80);

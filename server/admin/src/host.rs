@@ -15,8 +15,8 @@ use rondache_config::settings::Settings;
 use rondache_node::Node;
 use rondache_store::util::glob;
 
-/// Suffixes that public DNS does not have, so an attacker cannot register such a name. The last one ends the
-/// names of Compose's networks.
+/// Suffixes that public DNS does not have, so an attacker cannot register such a name. `_default` is the suffix of
+/// Docker Compose's default networks.
 const PRIVATE_SUFFIXES: [&str; 7] = [".localhost", ".svc", ".local", ".internal", ".lan", ".home.arpa", "_default"];
 
 /// Replies with 403 to a request whose `Host` header may be that of an attacker's web page (DNS rebinding).

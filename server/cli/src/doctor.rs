@@ -101,7 +101,8 @@ fn check_member(
         return problems;
     }
     let mut target = target.clone();
-    // Verify the member's certificate against the host name from `--node`: it may not list the member's IP address.
+    // Verify the member's certificate against the host name from `--node`, because the certificate may not list the
+    // member's IP address.
     let first_node = std::mem::replace(&mut target.node, addrs.main.to_string());
     if let (Some(tls), Some((host, _))) = (&mut target.tls, first_node.rsplit_once(':')) {
         tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());

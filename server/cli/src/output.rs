@@ -28,8 +28,8 @@ pub fn print_sentences(text: &str) -> io::Result<()> {
     }
 }
 
-/// Breaks a line at blanks, and indents each further line as far as the first word. Leaves the row of a table whole,
-/// which it knows by two blanks between its cells.
+/// Breaks a line at blanks, and indents each further line as far as the first word. A line with two consecutive blanks
+/// after its indentation is taken for a table row, and is left whole.
 fn wrap(line: &str, columns: usize) -> String {
     let words = line.trim_start_matches([' ', '→']);
     if words.contains("  ") {

@@ -58,10 +58,10 @@ pub struct MemberInfo {
     pub version: u32,
     /// A human-readable name.
     pub name: String,
-    /// Whether an operator has set the name. Then a node with that name replaces this one after its death.
+    /// Whether an operator has set the name. If so, and this member dies, a node with the same name replaces it.
     #[serde(default)]
     pub is_name_configured: bool,
-    /// A random number that the node keeps in its `dir`. A node with that number replaces this one after its death.
+    /// A random number that the node keeps in its `dir`. If this member dies, a node with the same number replaces it.
     #[serde(default)]
     pub dir_id: Option<u64>,
     /// The member's addresses.
@@ -204,8 +204,8 @@ impl View {
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
         let taken: HashSet<ReplacementKey<'_>> =
             self.live().flat_map(|member| member.info.replacement_keys()).collect();
-        // Collect the addresses, names and dirs of leaving members, too: the dead members that they replaced stay
-        // replaced.
+        // Collect the addresses, names and dirs of leaving members, too. A dead member must still count as replaced
+        // after the node that replaced it has left.
         let mut left: HashMap<ReplacementKey<'_>, u64> = HashMap::new();
         for Member { info, .. } in self.members.values().filter(|member| member.info.is_leaving) {
             for place in info.replacement_keys() {

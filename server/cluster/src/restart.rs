@@ -224,8 +224,8 @@ mod tests {
 
     #[test]
     fn node_that_has_served_since_the_stop_voids_its_snapshots() {
-        // Member 0 voids the snapshot by a generation above 10. Non-member 7 does so by starting after the save at 500
-        // ms.
+        // The snapshot is outdated if member 0 has served with a generation above 10, or if non-member 7 has served in
+        // a run that started after the save at 500 ms.
         for (served, is_used) in [(run(0, 10), true), (run(0, 11), false), (run(7, 499), true), (run(7, 501), false)] {
             let offers = BTreeMap::from([
                 (node(0), Offer { served: Some(served), ..Offer::default() }),

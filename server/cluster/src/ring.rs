@@ -77,7 +77,7 @@ impl Ring {
     }
 }
 
-/// The index of the first point at or after a position. The number of points if there is none before the end.
+/// The index of the first point at or after `position`. Returns `points.len()` if all points are before it.
 #[must_use]
 pub(crate) fn first_point_at_or_after(points: &[Point], position: u64) -> usize {
     points.partition_point(|point| point.position < position)

@@ -85,8 +85,8 @@ pub fn is_trace_enabled() -> bool {
     *IS_TRACE_ENABLED
 }
 
-/// Places each slot on the nodes with the lowest hashes of slot and node. So few slots move when a node joins or
-/// leaves.
+/// Places each slot on the nodes with the lowest hashes of slot and node. As a result, only a few slots move when a
+/// node joins or leaves.
 pub struct RendezvousPlacer;
 
 impl Placer for RendezvousPlacer {

@@ -110,8 +110,8 @@ pub struct ClusterSettings {
     pub probe_interval_ms: u64,
     /// `suspicion-timeout`: how long a suspect member has to refute its death, in ms.
     pub suspicion_ms: u64,
-    /// `forget-after`: how long a dead member counts for the quorum, in ms, unless a new member takes its place. 0: no
-    /// time limit.
+    /// `forget-after`: how long a dead member still counts as a known member when the quorum is computed, in ms. It
+    /// stops counting earlier if a new member takes its place. 0: no time limit.
     pub forget_after_ms: u64,
     /// `upgrade-delay`: how long all members must run a newer release before the cluster version rises. `None`: it
     /// never rises.
@@ -172,8 +172,8 @@ impl Default for ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// How long owners remember write ids, so that a retry does not run twice. It exceeds the time for which an entry
-    /// node may retry a request, plus the time to detect the owner's death.
+    /// How long owners remember write ids, so that a retry does not run twice. This is longer than an entry node may
+    /// retry a request plus the time to detect the owner's death.
     #[must_use]
     pub fn write_id_retention(&self, now_boot_ms: u64) -> Retention {
         Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * FAILURE_DETECTION_MAX_MS }

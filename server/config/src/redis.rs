@@ -126,7 +126,8 @@ fn apply_compat_rules(Directive { name, words, .. }: &Directive, redis: &mut Red
             }
             return Ok(false);
         }
-        // An empty variable in `--requirepass $PASSWORD --port 7000` would otherwise make a password of the next flag.
+        // `requirepass` takes only one word. Otherwise, if the variable in `--requirepass $PASSWORD --port 7000` is
+        // empty, the next flag would become the password.
         ("rename-command", _) | ("requirepass", [_, _, ..]) => return Err("wrong number of arguments".to_owned()),
         ("cluster-enabled", _) if value == "yes" => {
             return Err(

@@ -138,7 +138,8 @@ pub enum LogFormat {
 /// All settings. A worker uses one snapshot for a whole batch. A change replaces the snapshot.
 #[derive(Clone)]
 pub struct Settings {
-    /// `listen`: where clients connect without TLS, if `has_plain_port`. Other ports get their IP addresses from here.
+    /// `listen`: where clients connect without TLS, if `has_plain_port`. The node's other ports take their IP addresses
+    /// from this list.
     pub listen: Vec<SocketAddr>,
     /// Whether clients can connect without TLS. `port 0` turns that off.
     pub has_plain_port: bool,
@@ -267,7 +268,8 @@ pub struct SnapshotSettings {
     pub file_name: String,
     /// `restore-wait`: how long a restarting cluster waits for members that may have snapshots, in ms.
     pub restore_wait_ms: u64,
-    /// `restore-max-age`: the snapshot of a planned stop is not loaded if it is older (ms). 0: none is written.
+    /// `restore-max-age`: the snapshot of a planned stop is not loaded if it is older than this many ms. 0: a planned
+    /// stop writes no snapshot.
     pub restore_age_ms_max: u64,
     /// `restore-prefixes`: keys with these prefixes are loaded even from a snapshot that may be outdated. So are all
     /// keys of whole databases.

@@ -170,7 +170,8 @@ impl Settings {
     }
 
     fn apply(&mut self, mut given: Vec<RawSetting>) -> Result<(), ConfigError> {
-        // Apply the values in the table's order, so that `port` and `bind` change `listen` and not the other way round.
+        // Apply the values in the order of the parameter table, so that `port` and `bind` modify the addresses from
+        // `listen`, and `listen` does not overwrite them.
         given.sort_by_key(|given| parameters::all().position(|parameter| has_name_or_alias(parameter, &given.name)));
         for RawSetting { name, mut value, origin } in given {
             let Some(parameter) = parameters::lookup(&name) else { return Err(ConfigError::Unknown { name, origin }) };

@@ -22,7 +22,8 @@ fn dialer() -> Dialer {
     Dialer::new(local(1), Purpose::Ask, None)
 }
 
-/// A frame from its kind and its payload. An attacker can compute the checksum, so it is left out.
+/// Builds a frame from `message`: one byte for the kind, then the payload. The checksum is left out, because an
+/// attacker can compute it.
 fn frame_of(message: &[u8]) -> Frame<'_> {
     let (&kind, payload) = message.split_first().unwrap_or((&0, &[]));
     Frame { kind, flags: 0, payload }

@@ -27,8 +27,8 @@ pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, 
     });
 }
 
-/// The slot that holds all keys of `db`. `None` if `db` is a spread database, or if the command uses only keys that its
-/// arguments name.
+/// The slot that holds all keys of `db`. `None` if `db` is not a whole database, or if the command uses only keys that
+/// its arguments name.
 pub fn whole_database_slot_for(db: Database, spec: &CommandSpec) -> Option<u16> {
     db.whole_slot().filter(|_| spec.may_use_unnamed_keys())
 }
@@ -61,7 +61,8 @@ pub fn first_slot_of(
     first
 }
 
-/// The entry that describes the keys: the subcommand's, if the command has subcommands (OBJECT, MEMORY …).
+/// The spec that describes a call's keys: the subcommand's spec if the call names one (OBJECT, MEMORY …), otherwise
+/// `spec`.
 pub fn named_subcommand(spec: &'static CommandSpec, args: &Args<'_>) -> &'static CommandSpec {
     if spec.subcommands.is_empty() {
         return spec;
@@ -127,7 +128,7 @@ impl Slots {
     }
 }
 
-/// The slots of a call's keys. Shard channels do not count, because every node gets their messages.
+/// The slots of a call's keys. Pub/sub shard channels are not treated as keys, because every node gets their messages.
 pub fn slots_of(db: Database, spec: &'static CommandSpec, args: &Args<'_>, mut visit: impl FnMut(u16)) -> Slots {
     let mut slots = Slots::None;
     if spec.group != Group::PubSub {

@@ -120,8 +120,8 @@ impl Engine {
         let sandbox: Table = prelude.call(api::create_host_api_table(&lua, &names, &options)?)?;
         // Give code that a script compiles at run time the same sandboxed globals as the script.
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
-        // Check regularly whether the script was killed. `pcall` cannot save it: the next instruction raises the error
-        // again.
+        // Check regularly whether the script was killed. A killed script cannot go on by catching the error with
+        // `pcall`: the next instruction raises the error again.
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK), |_, _| {
             match host::check_interrupt() {
                 ScriptControl::GoOn => Ok(VmState::Continue),

@@ -211,7 +211,8 @@ pub(crate) fn without_memory_limit<R, E: From<mlua::Error>>(
 /// The number of steps after which a [`Budget`] checks the free memory and whether the script was killed.
 const STEPS_PER_CHECK: u32 = 1024;
 
-/// Keeps a function in Rust within the script's memory limit, and ends it when the script is killed.
+/// Keeps a Rust function that a script calls within the script's memory limit. Aborts the function if the script is
+/// killed.
 pub(crate) struct Budget<'l> {
     lua: &'l Lua,
     room: usize,
@@ -223,8 +224,8 @@ impl<'l> Budget<'l> {
         Self { lua, room: available_memory(lua), steps: 0 }
     }
 
-    /// Call this for each converted value. Fails if the script was killed, or has no memory for twice `buffered`, the
-    /// output's length with this value. Twice, because the output is copied into the interpreter at the end.
+    /// Call this for each converted value. `buffered` is the output's length including that value. Fails if the script
+    /// was killed, or has no memory for twice `buffered`: the output is copied into the interpreter at the end.
     pub(crate) fn check_limits(&mut self, buffered: usize) -> Result<(), Failure> {
         self.steps = self.steps.wrapping_add(1);
         if self.steps.is_multiple_of(STEPS_PER_CHECK) {

@@ -50,8 +50,8 @@ fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
     return_one(Value::String(lua.create_string(out)?))
 }
 
-/// Writes a type byte and a length. `kinds` has the type bytes for lengths of 8, 16 and 32 bits. The shortest one is
-/// used.
+/// Writes a type byte and a length. `kinds` has the type bytes for lengths of 8, 16 and 32 bits. The shortest available
+/// encoding that can hold `len` is used.
 fn write_len(out: &mut Vec<u8>, kinds: [Option<u8>; 3], len: usize) {
     match (kinds, len) {
         ([Some(kind), ..], 0..=0xff) => out.extend_from_slice(&[kind, len as u8]),

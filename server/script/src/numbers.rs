@@ -33,8 +33,8 @@ pub(crate) fn format_like_printf_g(value: f64, precision: usize) -> String {
     format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs())
 }
 
-/// The lowest 32 bits of a rounded number, as a signed integer. Adding 2⁵² + 2⁵¹ moves them to the end of the mantissa,
-/// as LuaBitOp does.
+/// Rounds `value`, and returns its lowest 32 bits as a signed integer. As in LuaBitOp, adding 2⁵² + 2⁵¹ moves these
+/// bits to the low end of the mantissa.
 fn wrap_to_i32(value: f64) -> i32 {
     (value + 6_755_399_441_055_744.0).to_bits() as i32
 }

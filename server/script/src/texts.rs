@@ -159,7 +159,7 @@ impl ScriptCache {
 
     /// Records an EVALSHA, and returns whether to send the script to the other nodes. A script from EVAL is sent at its
     /// first EVALSHA, so that the digest still works when a slot moves. Other nodes never drop such scripts, so at most
-    /// `EVAL_SCRIPTS_MAX` are sent. Each 32 KiB of text count as one more script.
+    /// `EVAL_SCRIPTS_MAX` are sent. Toward that limit, a script counts once, plus once per 32 KiB of its text.
     #[inline]
     pub fn should_share_after_evalsha(&self, script: &Script) -> bool {
         !script.was_called_by_digest.load(Relaxed)

@@ -78,7 +78,7 @@ pub(super) fn unregister_connection(client: &Client) {
     let _ = SOCKETS.try_with(|sockets| sockets.borrow_mut().remove(&client.id));
 }
 
-/// Applies to the session the transaction changes (ended, opened, failed) that happened while a script blocked the
+/// Updates the session if the client's transaction was ended, opened or marked as failed while a script held up the
 /// worker.
 #[inline]
 pub(super) fn sync_transaction_state(node: &Node, session: &mut Session) {
@@ -180,8 +180,8 @@ fn reply_during_busy_script(
         session.update_is_plain();
         execute_request(node, &mut session, request, out);
     } else {
-        // Leave the command until the script has ended: it needs the connection's session, which is not accessible
-        // here.
+        // Postpone the command until the script has ended. The command needs the connection's session, which is not
+        // accessible here.
         return ReplyStatus::None;
     }
     let before = client.missed_multi_bits.load(Relaxed);

@@ -221,8 +221,8 @@ impl State {
         Ok(len)
     }
 
-    /// Reads from the socket once, and decrypts the complete records. Up to `room` bytes go to `put`, the others are
-    /// kept.
+    /// Reads from the socket once, and decrypts the complete records. Up to `room` decrypted bytes go to `put`, the
+    /// rest to `decrypted`.
     fn receive(
         &mut self,
         socket: &TcpStream,

@@ -259,8 +259,8 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
                         Some(Incoming::Client(accepted)) => {
                             Connection::new(accepted, &node).map(|connection| drop(tracker.spawn(connection.run())))
                         }
-                        // Spawn it outside `tracker`, so that it keeps serving the other node while clients close at
-                        // shutdown.
+                        // Spawn a peer's connection outside `tracker`, so that it keeps serving the peer while clients
+                        // close at shutdown.
                         Some(Incoming::Peer(socket)) => {
                             PeerConnection::new(socket, &node).map(|connection| drop(tokio::spawn(connection.run())))
                         }

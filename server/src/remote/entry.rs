@@ -301,8 +301,8 @@ impl<'e> EntryNode<'e> {
         session.pushes.tracking = self.session.pushes.tracking.take();
         let watch = self.session.watch.take_if(|_| manner.is_watched);
         let is_unwatched = manner.is_watched && watch.is_none();
-        // If another node held the client's WATCH, changes may have been missed, so use a watch that aborts EXEC. A
-        // retry of a transaction that has already run still gets its stored reply.
+        // The WATCH is missing here if another node held it. Changes may then have been missed, so use a watch that
+        // aborts EXEC. A retry of a transaction that has already run still gets its stored reply.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
         session.update_is_plain();
         let mut parser = RequestParser::new(RequestLimits::default());
@@ -780,8 +780,8 @@ fn slot_owning_peers(routing: &Routing) -> Vec<PeerIndex> {
     owners
 }
 
-/// Moves a WATCH into the client's session, if it waited for an owner and then ran on this node. Otherwise the
-/// transaction would abort although no key has changed.
+/// Moves a WATCH into the client's session. This is for a WATCH that waited for its slot's owner and then ran on this
+/// node. Without the move, the transaction would abort although no key has changed.
 fn adopt_local_watch(session: &mut Session, watch: Watch) {
     // Adopt the WATCH only if no later command of the batch has ended it, and the client has no local one.
     if session.remote.watched != Slots::None && session.watch.is_none() {

@@ -140,8 +140,8 @@ pub(super) fn may_have_run(reply: Result<&[u8], ForwardFailure>) -> bool {
     }
 }
 
-/// Merges map replies that have the same layout. Numbers with the same name are summed, and durations get their
-/// maximum.
+/// Merges map replies that have the same layout. Integers with the same name are summed. For a duration, the largest
+/// value is taken instead.
 fn merge_counter_maps(parts: &[&[u8]], is_duration: fn(&[u8]) -> bool, reply: &mut ReplyWriter<'_>) {
     let first = parts.first().copied().unwrap_or_default();
     reply.raw(&first[..first.len() - parse_reply_header(first).map_or(0, |(_, rest)| rest.len())]);

@@ -89,8 +89,8 @@ struct Scratch {
 }
 
 /// Estimates how many keys a slot copy will add to a hash table, so that the table can grow in advance. The keys arrive
-/// in hash order. In a small table they would pile up in the first buckets, and each insertion would probe all of
-/// these.
+/// in hash order. In a table that is too small they would pile up in the first buckets, and each insertion would probe
+/// all of those buckets.
 #[derive(Default)]
 struct KeyCountEstimator {
     /// The shard and the database.
@@ -101,8 +101,8 @@ struct KeyCountEstimator {
 }
 
 impl KeyCountEstimator {
-    /// Counts a new key. For every 128th key, returns how many more are to be expected, by the density of the hashes so
-    /// far.
+    /// Counts a new key. At every 128th key, returns an estimate of how many keys are still to come. The estimate
+    /// assumes that the remaining hash range is as densely filled as the range received so far.
     fn add_and_estimate_remaining(&mut self, table: (usize, usize), hash: u64) -> Option<usize> {
         const KEYS_PER_ESTIMATE: u64 = 128;
         let position = hash >> 32;
@@ -175,8 +175,9 @@ impl Applier {
         self.inbound.lock().applied
     }
 
-    /// Repeats the notices of refused records at the start of a connection, because the previous one may have lost
-    /// them. They must precede the applied position. The owner ignores those about replicas that it has rebuilt since.
+    /// Repeats the earlier refusals at the start of a connection, because the previous connection may have lost them.
+    /// In `acks` they must precede the applied position. The owner ignores a refusal if it has rebuilt that slot's
+    /// replica since.
     pub(crate) fn append_earlier_refusals(&self, acks: &mut Vec<u8>) {
         for (slot, SentRefusal { position, at, reason }) in &self.inbound.lock().refusals {
             put_ack(acks, &Ack::Refused { slot: *slot, position: *position, at: *at, reason: *reason });

@@ -49,9 +49,9 @@ const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica applies records for at least this long before the other tasks of its worker get a turn.
 const TIME_SLICE_MIN: Duration = Duration::from_millis(1);
 
-/// How long effects that no client waits for are collected into one frame. The delay grows with the number of slot
-/// owners, because each stream then gets fewer effects, and a frame costs as much as twenty of them. It is 0 in a small
-/// cluster, because unsent effects are lost if their owner dies.
+/// How long effects that no client waits for are collected into one frame. Sending a frame costs as much as twenty
+/// effects. With more slot owners each stream gets fewer effects, so the delay grows with `owners`. In a small cluster
+/// the delay is 0, because unsent effects are lost if their owner dies.
 fn effect_batching_delay(owners: u32) -> Duration {
     const OWNERS_PER_DELAY_STEP: u32 = 5;
     const BATCHING_DELAY_STEP_MS: u32 = 2;

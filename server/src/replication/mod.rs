@@ -304,8 +304,9 @@ impl Replication {
         Ok(())
     }
 
-    /// Handles a replica's first frame on a connection: its earlier refusals, and the position of the last frame that
-    /// it has applied. Returns whether the frame contained that position. If so, all later frames are sent again.
+    /// Handles a replica's first frame on a connection. That frame has the replica's earlier refusals, and the position
+    /// of the last record frame that it has applied. Returns whether that position was present. If so, all record
+    /// frames after the position are sent again.
     ///
     /// # Errors
     /// The frame is malformed. The caller must close the connection.

@@ -254,7 +254,7 @@ impl Mover {
     }
 
     /// Takes the next slot copy from the queue. Prefers a slot that writes are waiting for (`write-acks`). Copies to
-    /// full peers stay queued.
+    /// peers that are out of memory stay queued.
     fn pop_slot_copy(&self) -> Option<(u16, Identity)> {
         let (awaited, full) = (&self.replication.node.cluster.awaited, self.peers_out_of_memory());
         let mut fills = self.replication.fills.lock();

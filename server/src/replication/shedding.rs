@@ -62,8 +62,8 @@ impl EvictionRequester {
 }
 
 impl Replication {
-    /// Evicts the fraction of keys that a replica has asked for, and records whether it stays full. The same request
-    /// arrives on every stream, so the fraction is divided by the number of streams.
+    /// Evicts the fraction of keys that a replica has asked for, and records whether the replica stays out of memory.
+    /// The same request arrives on every stream, so the fraction is divided by the number of streams.
     pub(super) fn evict_for_replica(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
         let share = f64::from(share) / f64::from(EVICTION_SHARE_ALL) / f64::from(self.stream_count);
         let stays_full = blocking::with_background_keyspace(&self.node, |ks, settings, rng| {

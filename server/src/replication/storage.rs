@@ -28,8 +28,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_micros(500);
 /// In a healthy cluster, a change stays in the change list for this long after the replicas have it. By then gossip
 /// suspects any member that has missed it.
 const CHANGE_LIST_RETENTION_MS: u64 = 1_000;
-/// Change lists are trimmed only once the cluster has been healthy for this long. That gives a member that is back from
-/// a partition time to request them.
+/// Change lists are trimmed only once the cluster has been healthy for this long. So a member that returns from a
+/// partition has time to request the lists.
 const STABLE_BEFORE_TRIM_MS: u64 = 5_000;
 /// The change lists may use `maxmemory` divided by this.
 const CHANGE_LIST_MAXMEMORY_DIVISOR: u64 = 32;

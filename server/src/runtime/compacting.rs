@@ -30,8 +30,8 @@ fn run(node: &Node) {
     let (memory, state) = (&*node.memory, &node.memory.compaction);
     state.thread.get_or_init(thread::current);
     let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), CompactionPolicy::default());
-    // `calm_passes` counts the compactor's passes since the data last changed. Compression stops after two full scans
-    // (one samples, one compresses), because more would gain nothing.
+    // `calm_passes` counts the compactor's passes since the data last changed. A full scan takes `ADDRESS_STRIPES`
+    // passes. Compression stops after two full scans (one samples, one compresses), because more would gain nothing.
     let (mut seen, mut calm_passes) = (None, 0);
     let (mut rested_at, mut purged_at, mut has_freed) = (Instant::now(), Instant::now(), false);
     let mut sample = node.memory.charge(0);

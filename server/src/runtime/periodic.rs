@@ -44,7 +44,8 @@ pub(super) async fn sample_rates(node: Arc<Node>) {
             node.stats.sum(|worker| worker.bytes_in.get()),
             node.stats.sum(|worker| worker.bytes_out.get()),
         ];
-        // Any traffic keeps the node awake, not only commands: published messages and long arguments fill buffers, too.
+        // Any traffic keeps the node from going idle, not only executed commands: published messages and long arguments
+        // fill buffers, too.
         if totals != before.1 {
             node.stay_awake();
         }

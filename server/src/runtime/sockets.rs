@@ -68,9 +68,9 @@ impl Sockets {
         Ok((Self { clients, admin }, bus))
     }
 
-    /// Duplicates the sockets that stay open until the final snapshot is saved, so that no new process starts too early
-    /// and tools can wait for the end: the admin port, and the main port of a standalone Redis replacement. A cluster's
-    /// client ports must close at once.
+    /// Duplicates the sockets that stay open until the final snapshot is saved: the admin port, and the main port of a
+    /// standalone Redis replacement. They keep a new process from starting too early, and let tools wait for the save.
+    /// A cluster's client ports must close at once.
     pub(super) fn ports_held_until_saved(&self, settings: &Settings) -> Vec<OwnedFd> {
         let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_standalone_redis();
         let main = self.clients.iter().filter(is_main).map(|port| port.socket.as_fd());

@@ -35,8 +35,9 @@ pub(super) fn cut_in_two(world: &mut World) {
     world.settle(SETTLE_TIMEOUT_MS);
 }
 
-/// Checks the replies of nodes without a quorum, to requests that were sent after all of them had noticed it. They must
-/// refuse writes. They may serve reads of slots that they owned before the cut, but the values must not change.
+/// Checks the replies of nodes without a quorum. Covers only requests sent after all these nodes had noticed the loss
+/// of the quorum. The nodes must refuse writes. They may serve reads of slots that they owned before the cut, but the
+/// values must not change.
 fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners: &BTreeMap<u16, usize>) {
     let mut values: BTreeMap<(usize, CheckedKey), Action> = BTreeMap::new();
     for MinorityReply { host, ask, called_ms, told_ms, outcome } in &world.history.minority_replies {

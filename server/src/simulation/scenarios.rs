@@ -271,8 +271,9 @@ fn play_repeated_isolation(world: &mut World) {
 const CHANGES_DROPPED_AFTER_MS: u64 = 7_000;
 
 fn play_stepwise_heal_with_crash(world: &mut World) {
-    // With two replicas, old keys must survive both faults, so pause the clients until the change lists are empty. A
-    // side that begins without a slot's data would mistake keys in these lists for keys changed during the partition.
+    // With two replicas, old keys must survive the partition and the crash. So pause the clients until the change lists
+    // are empty. Otherwise a side that begins without a slot's data would treat the keys in these lists as changed
+    // during the partition.
     if world.options.replicas > 1 {
         world.set_clients_running(false);
         world.run(CHANGES_DROPPED_AFTER_MS);

@@ -108,8 +108,8 @@ impl DbSize {
             return;
         }
         self.keys += keys;
-        // These two counts are not kept per slot, so they are estimates if the shard also holds replicas of other
-        // nodes' slots.
+        // Keys with a TTL and hashes with field deadlines are not counted per slot. So both counts are estimates if the
+        // shard also holds replicas of other nodes' slots.
         let share = |count: usize| if keys == len { count } else { count * keys / len };
         self.volatile += share(db.volatile);
         self.hashes_with_field_deadlines += share(db.field_deadlines.as_ref().map_or(0, |noted| noted.by_key.len()));
@@ -272,8 +272,8 @@ impl Keyspace<'_> {
     }
 }
 
-/// Whether a key is in a database of this shard, even if it has expired. For a watched key, that means that it existed
-/// when the watch started or later: an expired key is deleted at the start of a watch.
+/// Whether a key is in a database of this shard, even if it has expired. A watch deletes an expired key when it starts.
+/// So if a watched key has an entry, the key was alive at some time during the watch.
 fn has_entry(shard: &Shard, db: usize, key: &[u8]) -> bool {
     shard.db(db).is_some_and(|db| db.get(key).is_some())
 }

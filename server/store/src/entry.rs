@@ -52,7 +52,8 @@ use crate::{
 /// be locked while a reply or a replica's copy of it is being sent.
 pub const EMBEDDED_LEN_MAX: usize = 16 * 1024;
 
-/// A value is split over two blocks if one block would waste more than this many bytes plus 1/20 of the used ones.
+/// A value is split over two blocks only if a single block would waste more than this many bytes plus 1/20 of the bytes
+/// that it uses.
 const TOLERATED_SLACK_BYTES: usize = 20;
 const TOLERATED_SLACK_DIVISOR: usize = 20;
 
@@ -227,7 +228,8 @@ impl EntryBox {
             KIND_EMBEDDED if has_same_shape => {
                 let (bytes, start) = (form.finish(old_len), place + key_len);
                 if bytes.len() == old_len || round_up(start + bytes.len()) == round_up(start + old_len) {
-                    // SAFETY: the block's class stays, so it has room. A form's length fits into 16 bits. Access is unique.
+                    // SAFETY: the new length needs the same size class, so the block has room. The length of a
+                    // `FlatForm` fits into 16 bits. Access is unique.
                     unsafe {
                         ptr::copy_nonoverlapping(bytes.as_ptr(), self.0.as_ptr().add(start), bytes.len());
                         self.0.as_ptr().add(6).cast::<u16>().write(bytes.len() as u16);

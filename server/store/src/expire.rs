@@ -120,7 +120,7 @@ impl Sweeper {
         if database.sweep.is_none() && database.deadline_min_ms > now_ms {
             return;
         }
-        // A new sweep resets `deadline_min_ms`, so that it collects the deadlines that are set while the sweep runs.
+        // A new sweep resets `deadline_min_ms`. That field then tracks the earliest deadline set during the sweep.
         let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
             position: 0,
             remaining_deadline_min_ms: u64::MAX,

@@ -194,8 +194,8 @@ impl Object {
         self.kind() != Kind::Stream && self.len() <= LEN_MAX && self.memory_usage() <= BYTES_MAX
     }
 
-    /// The heap block whose page defragmentation checks, to decide whether to move the whole collection: its only
-    /// block, or the largest block of a hash's fields.
+    /// The collection's only heap block, or the largest block of a hash's fields. Defragmentation checks this block's
+    /// page to decide whether to move the whole collection.
     pub(crate) fn block_for_defrag_check(&self) -> Option<&[u8]> {
         match self {
             Object::List(value) => value.single_heap_block(),

@@ -105,7 +105,8 @@ impl Keyspace<'_> {
         if at.shard < shards.end { at.pack() } else { 0 }
     }
 
-    /// As [`Keyspace::scan`], but slot by slot. Slots that are not `wanted` count as those of another node.
+    /// As [`Keyspace::scan`], but slot by slot. `foreign` says whether the scan stops at another node's slot or skips
+    /// it. A slot that is not `wanted` is treated in the same way.
     pub fn scan_slots(
         &mut self,
         from: SlotCursor,

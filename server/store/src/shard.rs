@@ -49,7 +49,8 @@ pub(crate) struct ExpirySweepProgress {
     pub(crate) position: u32,
     /// The earliest deadline among the keys that this sweep has examined and not removed.
     pub(crate) remaining_deadline_min_ms: u64,
-    /// The lower bound of the deadlines before this sweep. An earlier sweep has seen the keys that expired before it.
+    /// The table's `deadline_min_ms` when this sweep began. An earlier sweep has already seen the keys that expired
+    /// before this time.
     pub(crate) from_ms: u64,
 }
 
@@ -185,7 +186,8 @@ impl Db {
 pub(crate) struct ClockHand {
     pub(crate) db: usize,
     pub(crate) bucket: usize,
-    /// The position within the bucket. Without it, each eviction would age the bucket's earlier keys again.
+    /// The position within the bucket. Without it, each eviction would restart at the bucket's first key, and lower the
+    /// access counters of the same keys again.
     pub(crate) lane: usize,
 }
 

@@ -10,8 +10,9 @@ use super::{
     shard::Shard,
 };
 
-/// The slots that a keyspace-wide command, such as KEYS or FLUSHALL, has to cover. The command removes those that this
-/// node does not own when it reaches their shard, so afterwards the mask has exactly the slots that were covered.
+/// The slots that a keyspace-wide command, such as KEYS or FLUSHALL, has to cover. At each shard, the command removes
+/// from the mask the slots that this node does not own at that moment. So afterwards the mask has exactly the slots
+/// that were covered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMask(Vec<[u8; 2]>);
 

@@ -52,13 +52,13 @@ pub(crate) struct UnsavedKeys {
     pub(crate) written: HashSet<u64>,
     /// The format, and when the snapshot began (Unix time in ms).
     pub(crate) format_and_time: (Format, u64),
-    /// The tables that were flushed since the snapshot began, with their databases. The walk reads them instead of the
-    /// new ones.
+    /// The tables that were flushed since the snapshot began, with their databases. The snapshot reads these tables
+    /// instead of the ones that replaced them.
     pub(crate) flushed: Vec<(usize, Db)>,
     /// The flushed entries of tables in which only some slots were flushed, with their databases.
     pub(crate) removed: Vec<(usize, EntryBox)>,
-    /// The large collections in the bucket that the snapshot read last. They are saved in pieces, from the vector's
-    /// end.
+    /// The large collections in the bucket that the snapshot read last, as (database, key). They are saved in pieces,
+    /// beginning with the last one in this vector.
     pub(crate) large: Vec<(usize, Box<[u8]>)>,
     /// Where the next piece of the last collection in `large` begins.
     pub(crate) next_piece: usize,

@@ -14,7 +14,8 @@ use super::measure::{Results, closed_loop_plan, measure_sample};
 use super::memory::wait_for_stable_memory;
 use super::{CompareArgs, CompareSetup};
 
-/// Bytes of values that each server is filled with, so that a process's own size does not blur the memory per key.
+/// The total bytes of values that each server is filled with. The total is large, so that the size of an empty server
+/// process hardly affects the memory per key.
 const DATA_BYTES: u64 = 256 << 20;
 const KEYS_MIN: u64 = 16;
 const KEYS_MAX: u64 = 500_000;

@@ -42,8 +42,8 @@ pub(super) enum ClientKind {
     Rust,
 }
 
-/// A simulated origin with one row. A value is the row's version and the number of its load, so no two loads return the
-/// same bytes.
+/// A simulated origin with one row. A loaded value consists of the row's version and a count of the loads so far, so no
+/// two loads return the same bytes.
 #[derive(Default)]
 pub(super) struct Origin {
     pub(super) load_time: Duration,

@@ -49,8 +49,8 @@ impl Store {
         }
     }
 
-    /// Reads a key, and asks for the lease to load it if it is missing or near expiry, or if `renews` is set. Takes
-    /// over another process's lease once that is older than `lease`.
+    /// Reads a key. Also asks for the key's lease if the key is missing or near expiry, or if `renews` is set. Takes
+    /// over a lease that another process has held for longer than the duration `lease`.
     pub(super) async fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Result<Fetched, Failure> {
         match self {
             Self::Remote(remote) => remote.fetch(name, renews, lease).await,

@@ -31,8 +31,8 @@ use crate::{
 };
 
 const STALENESS_MAX: Duration = Duration::from_secs(1);
-/// How often a tracking connection sends PING. Locally cached values are unusable after `STALENESS_MAX` without a
-/// reply, so this is much shorter.
+/// How often a tracking connection sends PING. This is much shorter than `STALENESS_MAX`, because locally cached values
+/// become unusable when no reply has arrived for `STALENESS_MAX`.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A table as a receiver of invalidations. It gets the keys of all tables, and picks its own by their prefix.
@@ -68,7 +68,7 @@ struct InvalidationStream {
     received_until_ms: AtomicU64,
 }
 
-/// Kept with a locally cached value, to check that its invalidation message cannot have been missed.
+/// Stored with a locally cached value. It is used to check that no invalidation message for the value was missed.
 pub(crate) struct TrackingGuarantee {
     reports: Arc<InvalidationStream>,
     gaps: u64,

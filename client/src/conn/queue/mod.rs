@@ -180,8 +180,10 @@ impl Queue {
         }
     }
 
-    /// Queues a request of `commands` commands. `encode` appends it, and returns how many bytes the node must receive
-    /// before it executes anything. Returns the index for `poll_slot`, and the socket task's waker if it must be woken.
+    /// Queues a request of `commands` commands. `encode` appends the request to the output, and returns how many of its
+    /// bytes the node must receive before it executes anything.
+    ///
+    /// Returns the index for `poll_slot`. Also returns the socket task's waker if the caller must wake that task.
     #[inline]
     pub(crate) fn enqueue(
         &mut self,
@@ -211,8 +213,8 @@ impl Queue {
         self.enqueue(1, deadline, waker, encode).inspect(|_| self.merge_last_if_duplicate(before, at))
     }
 
-    /// Removes the last request from `out` if it equals the previous one, whose reply it then shares. `at` is the
-    /// offset in `out` of the last request, and `before` that of the previous one.
+    /// If the last request equals the previous one, removes it from `out`. The last request then shares the previous
+    /// one's reply. `at` is the offset in `out` of the last request, and `before` that of the previous one.
     fn merge_last_if_duplicate(&mut self, before: Option<usize>, at: usize) {
         let Some(before) = before.filter(|&before| self.out.get(before..at) == self.out.get(at..)) else {
             self.mergeable_at = Some(at);
@@ -227,8 +229,8 @@ impl Queue {
         }
     }
 
-    /// Copies a GET's reply to the equal GETs behind it that were not sent. After a null they are sent individually
-    /// instead: the node may use a null to pick the one caller that must load the value from the origin.
+    /// Copies a GET's reply to the equal GETs behind it that were not sent. If the reply is null, each of those GETs is
+    /// sent instead: the node may use a null to pick the one caller that must load the value from the origin.
     fn share_reply_with_merged_gets(&mut self, reply: &Value, wakers: &mut Vec<Waker>) {
         while self.in_flight.front().is_some_and(|pending| pending.merged.is_some())
             && let Some(PendingRequest { slot, deadline, merged: Some(request), .. }) = self.in_flight.pop_front()
@@ -428,8 +430,8 @@ impl Queue {
         wakers.append(&mut self.room_waiters);
     }
 
-    /// Swaps the queued bytes into `empty`, for writing to the socket. The bytes of the previous call must all be
-    /// written.
+    /// Swaps the queued bytes into `empty`, for writing to the socket. Call this only after all bytes from the previous
+    /// call have been written.
     pub(crate) fn take_output(&mut self, empty: &mut Vec<u8>) {
         std::mem::swap(&mut self.out, empty);
         (self.taken_len, self.mergeable_at) = (empty.len(), None);

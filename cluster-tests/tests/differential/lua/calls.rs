@@ -47,12 +47,14 @@ const FLOATS: &str = "0/0 , 1/0 , -1/0 , -1/(1/0) , 1e308 , -1e100 , 2^63 , -2^6
 const STRINGS: &str = r#"
     '' , 'a' , 'abcabc' , 'Hello, World' , ' x y ' , 'a\0b' , '\255\128' , '\195\169' , '10' , '-7.5' , '1e' , 'ff'
     'f(a(b)c)d' , 'k=v;x=12' , 'a\r\nb\t' , '"/\\\127' , 'return 1'"#;
-/// Lua tables to pass as arguments. None has two string keys, because their order would depend on the hash function.
+/// Lua tables to pass as arguments. No table has two string keys, because the order of such keys would depend on the
+/// hash function.
 const TABLES: &str = "
     {} , {1,2,3} , {3,1,2} , {'b','a','c'} , {1,'a',true} , {1,nil,3} , {a=1} , {1,2,a='x'} , {[0]=1} , {[-1]=1}
     {[1.5]=1} , {[5]=1} , {[20]=1} , {[true]=1} , {{1},{a={}}} , {cjson.null} , {type} , {__metatable=1}
     setmetatable({},{__index={7}}) , setmetatable({},{__tostring=function() return 'shown' end})";
-/// Lua functions to pass as arguments. None returns a string when called without arguments: `load` would loop for ever.
+/// Lua functions to pass as arguments. No function returns a string when called without arguments, because `load` would
+/// call such a function for ever.
 const FUNCTIONS: &str = "
     function() end , function(...) return ... end , function(a,b) return b and a>b end , function() return {} end
     function() error('failed') end , function() error({err='MY failure'}) end , function() error({1}) end

@@ -119,11 +119,12 @@ struct SessionComparer {
     /// A connection to the owner of the keys, if that is not the entry node.
     owner: Option<Wire>,
     /// For each connection, the keys that Rondache has invalidated since their last read. An invalidation from another
-    /// node can be late or superfluous, so such a key needs no second invalidation when Valkey sends one.
+    /// node can be late or superfluous. So when Valkey invalidates one of these keys, Rondache need not do so again.
     dropped: [BTreeSet<String>; CONNECTIONS],
     /// Whether each connection caches only what follows `CLIENT CACHING YES`.
     opts_in: [bool; CONNECTIONS],
-    /// The ids of each connection of the session in Valkey and in Rondache, including the closed ones.
+    /// For each connection of the session, including closed ones: its client id in Valkey, and its client id in
+    /// Rondache.
     ids: BTreeSet<(i64, i64)>,
 }
 
@@ -214,8 +215,8 @@ impl SessionComparer {
             if at == sender {
                 replies.clone_from(&expected.replies);
             }
-            // Mark the keys that the step read as cached again. Do so after the comparison, as the step may have
-            // written them first.
+            // The keys that the step read are cached again, so remove them from `dropped`. Do so after the comparison,
+            // because the step may have written a key before reading it.
             if at == cache {
                 self.dropped[at].retain(|key| !fills_cache(step, key, &replies));
             }
@@ -226,7 +227,7 @@ impl SessionComparer {
                 }
                 _ => !expected.invalidated.contains_key(key),
             };
-            // After a FLUSHDB each node invalidates all keys, and the last of them may do so some steps later.
+            // After a FLUSHDB each node invalidates all keys, and the slowest node may do so some steps later.
             let all = found.invalidated.get("*").into_iter().flat_map(|before| steps::keys().map(|key| (key, *before)));
             let invalidated = found.invalidated.clone().into_iter().chain(all);
             self.dropped[at].extend(invalidated.filter(stays_dropped).map(|(key, _)| key));

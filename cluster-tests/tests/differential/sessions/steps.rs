@@ -64,8 +64,8 @@ const NON_TRANSACTION_TEMPLATES: &str = "
 const TRACKING_OPTIONS: &str =
     "ON , ON , ON NOLOOP , ON NOLOOP , ON OPTIN , ON OPTOUT , ON BCAST , ON BCAST PREFIX {t}s NOLOOP";
 
-/// Commands that one connection sends in one write. Afterwards no transaction is open, and replies are on.
-/// Only the last command may block, and then it is not the first.
+/// Commands that one connection sends in one write. Afterwards no transaction is open, and `CLIENT REPLY` is on. Only
+/// the last command may block, and a blocking command always has another command before it.
 #[derive(Clone)]
 pub(super) struct Step {
     pub(super) connection: usize,

@@ -53,8 +53,8 @@ pub mod kind {
     pub const REWRITTEN: u8 = 0x18;
     /// Optional metadata for the next [`FORWARD`] frame: see [`Preface`](super::Preface).
     pub const PREFACE: u8 = 0x19;
-    /// A blocked request's [rank](super::Preface::turn) among the waiting clients, so that it keeps it if the slot
-    /// moves.
+    /// A blocked request's [rank](super::Preface::turn) among the waiting clients, so that the request keeps its rank
+    /// if the slot moves.
     pub const TURN: u8 = 0x1a;
 }
 

@@ -25,13 +25,13 @@ pub enum Status {
     /// Not executed: the slot has fewer replicas than the write needs. New replicas are being made.
     TooFewReplicas = 6,
     /// The write was executed, but its slot moved before enough replicas acknowledged it, so it may be lost. Retry at
-    /// the next owner with the same write id: the owner knows whether it has the write.
+    /// the new owner with the same write id, by which that owner knows whether it has the write.
     Lost = 7,
     /// No reply yet: another client is loading the value, or the command runs in steps and has not finished. Resend it
     /// soon.
     Pending = 8,
-    /// As `Done`, and the client now holds a lease to load the key. Its other reads must not wait, or they would delay
-    /// that load.
+    /// As `Done`, and the client now holds a lease to load the key. The client's other reads must stop waiting for
+    /// values that are being loaded, or they would delay the client's own load.
     Leased = 9,
 }
 

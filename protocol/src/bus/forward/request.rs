@@ -70,7 +70,8 @@ mod flag {
     /// The group's client field holds `RequestOptions::reader << 2 | patience` instead of `RequestOptions::client`.
     pub(super) const READER: u8 = 1 << 7;
 
-    /// The group begins with the id of a user. This bit is in the byte of the database, whose number needs only four bits.
+    /// The group begins with the id of a user. This bit is not in the flags byte but in the database byte, where the
+    /// database number needs only four bits.
     pub(super) const USER: u8 = 1 << 7;
     /// The flag for `is_tracked`. Like `USER`, it is in the byte of the database.
     pub(super) const TRACKED: u8 = 1 << 6;

@@ -72,8 +72,8 @@ mod kind {
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Purpose {
-    /// One question and its answer, such as "may I join?" or "are you alive?". The only purpose for which both nodes
-    /// need not be in the same cluster.
+    /// One question and its answer, such as "may I join?" or "are you alive?". Only for this purpose may the two nodes
+    /// be in different clusters.
     Ask,
     /// Control messages from the connecting node to the accepting one.
     Control,

@@ -53,8 +53,8 @@ impl RequestLimits {
         }
     }
 
-    /// Whether these are the limits for unauthenticated clients, which get other error texts. No flag is needed for
-    /// this, because `proto-max-bulk-len` cannot be set this low.
+    /// Whether these are the limits for unauthenticated clients, which get other error texts. The values alone show
+    /// that, because `proto-max-bulk-len` cannot be set as low as `UNAUTHENTICATED_BULK_LEN_MAX`.
     const fn are_unauthenticated(&self) -> bool {
         self.bulk_len_max <= UNAUTHENTICATED_BULK_LEN_MAX && self.args_max <= UNAUTHENTICATED_ARGS_MAX
     }
@@ -406,8 +406,9 @@ impl RequestParser {
         }
     }
 
-    /// Offset of the first `wanted` at or after `pos`, if it has arrived. The limit applies to the line's length and
-    /// not to the part that has arrived, so that the result does not depend on how the stream was split into reads.
+    /// The offset of the first `wanted` at or after `pos`, if it has arrived. `inline_len_max` limits the line's
+    /// length, not the number of bytes that have arrived. So the result does not depend on how the stream was split
+    /// into reads.
     fn find_line_end(
         &mut self,
         rest: &[u8],

@@ -118,8 +118,8 @@ pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<
     job.report.finish(copied)
 }
 
-/// Checks that `--node` is a Rondache node. Its default is also Redis's default address, so a forgotten flag or swapped
-/// addresses would otherwise write to Redis.
+/// Checks that `--node` is a Rondache node. The flag defaults to Redis's default address. Without this check, a
+/// forgotten flag or swapped addresses would make this tool write to Redis.
 fn check_is_rondache(node: &Target) -> Result<()> {
     let problem = "is no Rondache node: --node names the Rondache side, and the URL the other server";
     match ServerConnection::connect(node)?.is_rondache() {

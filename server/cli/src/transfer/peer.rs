@@ -48,7 +48,8 @@ pub(super) struct ServerConnection {
     members: VecDeque<String>,
     cluster_id: String,
     is_rondache: bool,
-    /// How many members of a Rondache may be missing before keys are. 0 if the user may not read the status.
+    /// The `replicas` setting of a Rondache cluster: with up to this many members missing, no key is missing. 0 if the
+    /// user may not read the status.
     replicas: usize,
 }
 
@@ -216,7 +217,7 @@ impl ServerConnection {
         };
         let mut counts: BTreeMap<usize, u64> = self.info_fields("keyspace")?.into_iter().filter_map(parse).collect();
         // On Rondache, use DBSIZE too: INFO omits the keys of a member that does not reply, whereas DBSIZE waits for
-        // that member's failover. It also fails at a node that is still looking for its cluster.
+        // that member's failover. DBSIZE also fails at a node that is still looking for its cluster.
         for db in 0..if self.is_rondache { rondache_store::DATABASES } else { 0 } {
             match self.query_in_db(db, &[b"DBSIZE"]) {
                 Ok(Value::Integer(keys)) => _ = counts.insert(db, keys.unsigned_abs()),

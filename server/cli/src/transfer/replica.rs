@@ -44,15 +44,16 @@ const ACK_EVERY: Duration = Duration::from_millis(250);
 /// After copying out-of-sync keys again, pause this many times as long as the copying took. That leaves the source time
 /// for its clients even if the keys are large.
 const RECOPY_PAUSE_FACTOR: u32 = 4;
-/// If a replayed write finds a shorter TTL at the destination, its key is copied again: the key may have expired
+/// If a replayed write finds a TTL below this at the destination, its key is copied again: the key may have expired
 /// between the PTTL check and the write.
 const SAFE_REPLAY_TTL_MS_MIN: i64 = 1000;
 
 /// Commands of the stream that change no key.
 const IGNORED_COMMANDS: [&str; 7] = ["ping", "multi", "exec", "replconf", "publish", "spublish", "script"];
-/// Commands that are not replayed; their keys are copied again instead. Their result depends on more than the keys that
-/// they name, or on the server: fields may have expired early, and equal HyperLogLogs may have different bytes. Before
-/// Redis 7 the stream has relative TTLs, which would start late and get jitter.
+/// Commands that are not replayed; their keys are copied again instead. Some depend on more than the keys that they
+/// name. Some depend on the server: hash fields may have expired early, and equal HyperLogLogs may have different
+/// bytes. Some set a relative TTL (in streams before Redis 7), which would start late at the destination and get jitter
+/// there.
 const UNREPLAYABLE_COMMANDS: [&str; 17] = [
     "expire",
     "pexpire",
@@ -125,8 +126,9 @@ struct ReplicationPosition {
 struct OutOfSyncKeys {
     /// The keys that must be copied again. Bound: the source's keys.
     dirty: BTreeSet<DbAndKey>,
-    /// Keys that were copied again, each with the source's replication offset at its DUMP. Their writes up to that
-    /// offset are skipped. Bound: the keys copied again at offsets that this tool has not read yet.
+    /// Keys that were copied again, each with the source's replication offset at its DUMP. The DUMP contains the key's
+    /// writes up to that offset, so they are skipped in the stream.
+    /// Bound: the keys whose offset this tool has not reached in the stream yet.
     ahead: HashMap<DbAndKey, u64>,
 }
 

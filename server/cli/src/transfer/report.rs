@@ -71,8 +71,8 @@ impl Report {
         self.state.lock().sources = count;
     }
 
-    /// Shows `step` on the progress bar unless it is running already, and adds `keys` to its total. All nodes of a
-    /// source cluster share one bar.
+    /// Starts `step` on the progress bar, unless the bar already shows that step. Adds `keys` to the step's total. All
+    /// nodes of a source cluster share one bar.
     pub(super) fn begin_step(&self, step: &'static str, keys: u64) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.step, step) != step {

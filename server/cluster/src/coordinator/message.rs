@@ -23,7 +23,8 @@ pub enum CoordinatorMessage {
     Placement(Placement),
     /// Messages about single slots.
     Slots(Vec<Message>),
-    /// A barrier that a node sends after it was frozen. The reply shows that its earlier messages have been processed.
+    /// A barrier that a node sends after it was frozen. The reply shows that the receiver has processed that node's
+    /// earlier messages.
     Fence {
         /// A sequence number, which the reply repeats.
         round: u64,

@@ -105,7 +105,8 @@ impl Io<'_> {
 pub enum FirstClaimKind {
     /// The cluster is new.
     First,
-    /// The whole cluster restarts, and the slot starts empty. The claim loses to that of a member that kept running.
+    /// The whole cluster restarts, and the slot starts empty. If a member that kept running also claims the slot, that
+    /// member wins.
     Again,
     /// The cluster restarts, and the slot has the keys of a snapshot. The claim wins over the claim of an empty slot.
     Restored,
@@ -286,17 +287,18 @@ impl Coordinator {
         self.slots.get(slot).is_disputed()
     }
 
-    /// Hands all slots off, as fast as other members can take them. The caller also tells the members, by
-    /// [`super::member::MemberInfo::is_leaving`].
+    /// Hands all slots off, as fast as other members can take them. The caller must also announce that this node is
+    /// leaving, by setting [`super::member::MemberInfo::is_leaving`].
     pub fn begin_leaving(&mut self, io: &mut Io<'_>) {
         self.is_leaving = true;
         self.enqueue_all_owned_slots();
         self.tick(io);
     }
 
-    /// The number of slots that still need this node after [`Coordinator::begin_leaving`]: as owner, or as replica
-    /// until it is replaced. Replicas do not count if they cannot be replaced, for lack of a quorum or of a member with
-    /// a weight. The number may never reach 0, for example if no member can take slots, so the caller needs a timeout.
+    /// The number of slots that still need this node after [`Coordinator::begin_leaving`]: those that it owns, and
+    /// those for which it is still a replica. If no other node can become the replica (there is no quorum, or no member
+    /// with a weight above 0), a replica slot counts only during its handoff. The number may never reach 0, for example
+    /// if no member can take slots, so the caller needs a timeout.
     #[must_use]
     pub fn count_slots_blocking_leave(&self) -> usize {
         let is_replica = |slot| self.table.replicas(slot).any(|replica| replica == self.me);
@@ -318,8 +320,8 @@ impl Coordinator {
         self.settings.policy == PartitionPolicy::Available || self.members.has_quorum()
     }
 
-    /// How many replicas each slot can have with the present members. Without a quorum, returns 0 until this node
-    /// starts making replicas anyway, some seconds after the last change of members.
+    /// How many replicas each slot can have with the present members. Without a quorum it is 0, until this node starts
+    /// making replicas without one. That can start some seconds after the last change of members.
     #[must_use]
     pub fn achievable_replica_count(&self) -> usize {
         if !self.members.has_quorum() && !self.is_replicating_without_quorum() {

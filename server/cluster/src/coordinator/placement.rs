@@ -180,8 +180,8 @@ impl PublishSchedule {
         self.due_ms = Some(due_ms);
     }
 
-    /// Until `until_ms`, pauses rebalancing if the placement omits a live member, because a new placement is expected.
-    /// A leaving node does not pause.
+    /// Until `until_ms`, rebalancing pauses while the placement omits a live member, because a corrected placement is
+    /// expected. A leaving node hands its slots off regardless.
     pub(super) fn expect_new_placement(&mut self, until_ms: u64) {
         self.awaited_until_ms = until_ms;
     }
@@ -223,8 +223,8 @@ impl Coordinator {
         self.view.live().any(|member| counts(&member.info) && !placement.includes_node(&member.info.identity))
     }
 
-    /// Adopts `placement` if it is newer than the current one. If another node published it, also schedules a new one
-    /// (made only by the oldest member), because that node may have seen fewer members.
+    /// Adopts `placement` if it is newer than the current one. If its publisher is another node, also schedules a new
+    /// placement, because that node may have seen fewer members. Only the oldest member acts on this schedule.
     pub(super) fn adopt_placement_if_newer(&mut self, io: &mut Io<'_>, placement: Placement) {
         let now_ms = io.now_ms;
         if self.placement.as_ref().is_none_or(|mine| placement.rank() > mine.rank()) {
@@ -256,7 +256,8 @@ impl Coordinator {
         self.adopt_placement_if_newer(io, placement);
     }
 
-    /// Schedules a new placement if rebalancing is stuck: as many slots have the wrong owner as at the last check.
+    /// Schedules a new placement if rebalancing is stuck: the number of slots with the wrong owner is above 0, and has
+    /// not changed since the last check.
     fn replan_if_stuck(&mut self, now_ms: u64) {
         let misplaced_slots = self.placement_diff().slots_to_move();
         if misplaced_slots > 0 && misplaced_slots == self.publishing.misplaced_slots {

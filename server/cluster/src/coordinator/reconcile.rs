@@ -28,8 +28,8 @@ const PARKED_SLOTS_MAX: usize = 768;
 /// The state of this owner's rebalancing work.
 #[derive(Debug, Default)]
 pub(super) struct ReconcileState {
-    /// Own slots that are queued for comparison with the placement. A slot is not queued while it waits for a copy to
-    /// end.
+    /// Own slots that are queued for comparison with the placement. A slot that waits for its copy to another node to
+    /// finish is not in this queue.
     todo: SlotSet,
     cursor: u16,
     /// How many replicas are being made on each node.
@@ -177,9 +177,9 @@ impl Coordinator {
         (self.settings.handoffs_max / owners).max(HANDOFFS_PER_TICK_MIN)
     }
 
-    /// Pauses handoffs to the former owner if the placement wants the slot there. The former owner is leaving, or
-    /// follows a later placement that this node does not know yet. Without the pause, this node would hand the slot
-    /// back at once.
+    /// Pauses handoffs to the slot's former owner if this node's placement assigns the slot to it. The former owner
+    /// gave the slot away because it is leaving, or follows a later placement that this node does not know yet. Without
+    /// the pause, this node would hand the slot back at once.
     pub(super) fn pause_handoffs_to_former_owner(&mut self, now_ms: u64, row: &Row) {
         let planned = self.placement.as_ref().and_then(|placement| placement.owner(row.slot));
         if let Some(former_owner) = planned.filter(|planned| row.replicas.first() == Some(planned)) {
@@ -251,8 +251,8 @@ impl Coordinator {
         if !missing.is_empty() {
             return self.start_replicas(io, &row, missing);
         }
-        // Do not drop replicas if the placement wants too few: it may come from a node that was cut off from the
-        // others.
+        // Do not drop replicas if the placement wants too few. Its publisher may have been cut off from the other
+        // members.
         let filling = self.slots.get(row.slot).copy_targets().len();
         let is_enough = wanted.len() >= (row.replicas.len() + filling).min(self.achievable_replica_count());
         if is_enough && (row.replicas != wanted || filling > 0) {
@@ -296,7 +296,8 @@ impl Coordinator {
     /// the slot is already on `HOLDERS_MAX` nodes. In the last case, drops one unplanned replica.
     fn start_replica(&mut self, io: &mut Io<'_>, row: &Row, to: Identity) -> bool {
         let filling = self.slots.get(row.slot).copy_targets();
-        // Start no copy if one is running or the row already names `to`. A lagging node fetches the missed keys itself.
+        // Start no copy if one to `to` is running, or if the row already lists `to`. A listed node that lags fetches
+        // the missed keys itself.
         if filling.contains(&to) || row.has_holder(&to) {
             return true;
         }

@@ -133,8 +133,8 @@ impl Coordinator {
         outputs.into_iter().for_each(|output| self.execute_output(io, &row, output));
     }
 
-    /// Passes all orders of one step to the storage together. Otherwise a read could run after the slot has resumed, and
-    /// before a rival's deletions are merged.
+    /// Passes all `Order`s among `outputs` to the storage in one call. With separate calls, a read could run after the
+    /// slot has resumed serving, but before the deletions of a rival owner are merged.
     fn execute_orders(io: &mut Io<'_>, slot: u16, outputs: &[Output]) {
         let as_order = |output: &Output| if let Output::Order(order) = output { Some(order.clone()) } else { None };
         let orders = Vec::from_iter(outputs.iter().filter_map(as_order));

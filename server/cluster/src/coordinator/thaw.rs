@@ -82,8 +82,8 @@ impl Coordinator {
             return;
         }
         let waited_ms = thaw.began_ms.map_or(WITNESS_TIMEOUT_MS, |began_ms| io.now_ms - began_ms);
-        // Send nothing if the wait has just been restarted. That keeps happening while the cluster thread is still
-        // frozen.
+        // Send nothing if the wait has just been restarted. It is restarted again and again while the cluster thread is
+        // still frozen.
         if waited_ms == 0 {
             return;
         }
@@ -103,8 +103,8 @@ impl Coordinator {
         }
     }
 
-    /// Replies to the `Fence` (a barrier) of a node that was frozen, but only if this node sees it as alive. So the
-    /// reply also shows that this node is not about to take over the sender's slots.
+    /// Replies to the `Fence` (a barrier) of a node that was frozen, but only if this node sees the sender as alive. So
+    /// the reply also shows that this node is not about to take over the sender's slots.
     pub(super) fn on_fence(&mut self, io: &mut Io<'_>, from: Identity, round: u64) {
         let thaw = &mut self.thaw;
         if !self.view.is_alive(&from) {

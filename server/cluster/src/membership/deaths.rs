@@ -60,8 +60,9 @@ impl RefusedConnectionReports {
         self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS)
     }
 
-    /// Whether `of` is dead: it has refused connections from two members, or from this node (`me`) if no other member
-    /// can check. `live` lists the other live members; those that also refuse `me` are ignored.
+    /// Whether `of` is dead: it has refused connections from two members. If no other member can check, a refusal to
+    /// this node (`me`) is enough. `live` lists the other live members. A member of `live` is ignored if it has refused
+    /// a connection from `me`, too.
     fn is_death_confirmed(&self, of: Identity, me: Identity, live: impl Iterator<Item = Identity>) -> bool {
         let (mut witnesses, mut findings) = (1, usize::from(self.has_report(of, me)));
         for by in live.filter(|by| !self.has_report(*by, me)) {
@@ -156,7 +157,7 @@ struct LiveMember {
     suspect_since_ms: Option<u64>,
 }
 
-/// Members that were reported dead while this node does not believe it. At most one entry per member.
+/// Reports of deaths that this node does not believe yet. At most one entry per member.
 #[derive(Debug, Default)]
 pub(super) struct ReportedDeaths {
     living: BTreeMap<NodeId, LiveMember>,

@@ -272,8 +272,8 @@ pub struct GossipSettings {
     /// How often every member probes another. Fixed, because foca cannot change it while it runs.
     pub probe_period: Duration,
     /// How long a member of a small cluster stays suspect before it counts as dead. A longer time delays the failover
-    /// of a node that vanishes without refusing connections. Half the default would declare nodes dead that are only
-    /// slow on a busy machine.
+    /// of a node that vanishes without refusing connections. With half the default, nodes that are only slow on a busy
+    /// machine would be declared dead.
     pub suspicion: Duration,
 }
 

@@ -332,7 +332,8 @@ impl Membership {
             OwnedNotification::Rename(_, gossip_id) => self.states.update_gossip_id(gossip_id),
             OwnedNotification::Rejoin(_) => {
                 self.refuted_deaths += 1;
-                // Skip a version: `forget` on another member may have used the next one to mark this node as left.
+                // Raise the info's version by 2, not 1. Another member's `forget` may have used the next version to
+                // mark this node as having left.
                 self.me.version = self.me.version.saturating_add(2);
                 self.broadcast(&GossipItem::Info(self.me.clone()));
                 self.is_stale = true;
@@ -343,9 +344,9 @@ impl Membership {
     }
 
     /// Resumes gossip after this node's gossip id has changed. Applies an empty member list, because foca would
-    /// otherwise probe nobody until a message arrives. Then sends announcements, the only messages that foca accepts
-    /// when addressed to an old id. Without them, two members that rejoin at the same time would take each other for
-    /// dead.
+    /// otherwise probe nobody until a message arrives. Then sends announcements: foca accepts no other message that is
+    /// addressed to the receiver's old id. Without announcements, two members that rejoin at the same time would take
+    /// each other for dead.
     fn rejoin_after_id_change(&mut self, changed: Result<(), foca::Error>) {
         let connected = changed.and_then(|()| self.foca.apply_many(std::iter::empty(), false, &mut self.runtime));
         if let Err(error) = connected {
@@ -401,7 +402,7 @@ impl Membership {
         let staying: Vec<NodeId> = if view.has_quorum() { Vec::new() } else { missing.collect() };
         if self.me.is_leaving {
             // Try to connect to the dead members, to learn whether their processes have ended. The last node to leave
-            // saves its keys only if they have.
+            // saves its keys only if these processes have ended.
             let missing = view.standings().filter(|(_, standing)| *standing == Standing::Missing);
             self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
         }

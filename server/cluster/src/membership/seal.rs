@@ -53,7 +53,8 @@ const TAG_LEN: usize = 16;
 const SEQUENCE_NUMBERS_PER_MS: u64 = 1 << 20;
 /// The size of the replay window: by how many sequence numbers datagrams may be reordered.
 const REPLAY_WINDOW_LEN: u64 = 128;
-/// The largest number of datagram keys that a node keeps. Each part of a cluster that restarts separately makes one.
+/// The largest number of datagram keys that a node keeps. There are several keys if parts of a cluster have restarted
+/// separately, because each part creates its own.
 const KEYS_MAX: usize = 128;
 /// The largest number of senders with a replay window. Datagrams of further senders are rejected as replays.
 const SENDERS_MAX: usize = 1 << 16;

@@ -72,8 +72,8 @@ impl Step<'_> {
     pub(super) fn should_give_up_on_rival(&self, rival: &Identity) -> bool {
         match self.standing(rival) {
             Standing::Alive | Standing::Unknown => false,
-            // Keep waiting: this node was frozen, so it would have to start the slot empty, although the rival may
-            // return with its keys.
+            // Keep waiting for the rival, which may return with its keys. This node was frozen, so without the rival it
+            // would have to start the slot empty.
             Standing::Missing if self.slot.lacks_proof && self.context.policy == PartitionPolicy::Majority => false,
             Standing::Missing | Standing::Ended | Standing::Gone => self.slot.waited_ms >= ANSWER_TIMEOUT_MS,
         }
@@ -159,9 +159,9 @@ impl Step<'_> {
         }
     }
 
-    /// Handles a node that returns with data, and deletes the local keys that its changes made stale. The node then
-    /// catches up as a learner, or must discard its data. If `row` names it as owner and it ranks higher, this node
-    /// yields instead.
+    /// Handles the node `from`, which returns with data. Deletes the local keys that its changes made stale. `from`
+    /// then catches up as a learner, or must discard its data. Exception: if `row` names `from` as owner, and `from`
+    /// has the higher `dispute_rank`, this node yields the slot instead.
     pub(super) fn admit_returning_node(
         &mut self,
         from: Identity,
@@ -201,8 +201,8 @@ impl Step<'_> {
         }
     }
 
-    /// Deletes the keys that another node's changes have outdated. Returns `false` if the replicas have yet to confirm
-    /// that. The slot is then parked, and afterwards this node asks for the list again.
+    /// Deletes the keys that the changes of `from` have outdated. Returns `false` if the replicas have yet to confirm
+    /// the deletions. The slot is then parked until they do, and afterwards this node asks `from` for its list again.
     pub(super) fn merge_changes(&mut self, from: Identity, theirs: &Arc<ChangeList>, mine: &ChangeList) -> bool {
         let is_new = !self.owner_state_mut().merged.contains(&(from, theirs.at));
         if is_new && theirs.changes_missing_from(mine).any(|change| change.kind.outdates_earlier_value()) {

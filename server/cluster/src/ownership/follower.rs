@@ -16,8 +16,9 @@ use crate::{
 };
 
 impl Step<'_> {
-    /// Whether `row` is an unconfirmed takeover from an owner that this node sees alive, perhaps by a node that was cut
-    /// off. This node then keeps following the old owner, until that owner concedes by sending the new row itself.
+    /// Whether `row` is an unconfirmed takeover of a slot whose owner this node still sees alive. The claimant may just
+    /// have been cut off. This node then keeps following the old owner, until that owner concedes by sending `row`
+    /// itself.
     pub(super) fn is_contested(&self, row: &Row) -> bool {
         let known = &*self.row;
         let may_be_handoff = row.claim == known.claim && epoch_counter(row.epoch) > epoch_counter(known.epoch);
@@ -191,7 +192,8 @@ impl Step<'_> {
         }
     }
 
-    /// The nodes to ask for their state of the slot. Empty: only the retry timer is set. `None`: nothing is pending.
+    /// The nodes to ask for their state of the slot. An empty list means that the slot waits, but asks nobody: only the
+    /// retry timer is set. `None`: the slot waits for nothing.
     pub(super) fn nodes_awaited_as_follower(&self) -> Option<Vec<Identity>> {
         let (me, row) = (self.context.me, &*self.row);
         if self.slot.is_orphan() {

@@ -142,8 +142,8 @@ pub enum Message {
     Ask(Report),
     /// The reply to [`Message::Ask`].
     Answer(Report),
-    /// The row's owner tells the receiver to discard its data. With a position: only if the data is still at that
-    /// position. The owner has then merged the change list that ends there.
+    /// The row's owner tells the receiver to discard its data. A position confirms that the owner has merged the
+    /// receiver's change list up to there. The receiver then discards its data only if it is still at that position.
     Dismiss(Row, Option<SlotPosition>),
 }
 

@@ -24,7 +24,8 @@ pub(super) struct OwnerState {
     pub(super) filling: Vec<Identity>,
     /// The members' votes on this node's claim (`true`: agrees). Cleared when the members change or a replica is lost.
     answers: Vec<(Identity, bool)>,
-    /// Whether a quorum has agreed to the claim, although it stays provisional so that a returning node's data can win.
+    /// Whether a quorum has agreed to a claim that still stays provisional. Such a claim lets a node that returns with
+    /// data win the slot back.
     pub(super) is_confirmed: bool,
     /// Whether this node has taken the slot over, and the members have not agreed yet.
     is_claimant: bool,
@@ -80,9 +81,9 @@ impl Step<'_> {
         self.out.push(Output::Broadcast);
     }
 
-    /// Tells the storage whether to ignore replicas' acknowledgements. They are ignored until a quorum confirms a
-    /// failover or the loss of a replica, because a node without these writes could still win the slot. Exception: they
-    /// count if there is no quorum and the policy allows writes anyway.
+    /// Tells the storage whether to ignore replicas' acknowledgements. After a failover or the loss of a replica, they
+    /// are ignored until a quorum confirms that change: a node that lacks the new writes could still win the slot.
+    /// Exception: they are not ignored if there is no quorum and the partition policy allows writes anyway.
     fn update_whether_acks_count(&mut self) {
         let can_be_confirmed = self.context.has_quorum() || self.context.policy == PartitionPolicy::Majority;
         let is_in_doubt = can_be_confirmed && (self.owner_state_mut().is_claimant || !self.idle_learners().is_empty());
@@ -301,8 +302,8 @@ impl Step<'_> {
         }
         if self.needs_confirmation() {
             let follows = (report.row.claim, report.row.epoch) == (self.row.claim, self.row.epoch) && !report.is_orphan;
-            // Count the vote as no if the sender sees a former replica alive that this node takes for dead. Confirming
-            // would drop that replica, which this node may just not have rediscovered yet after a partition.
+            // Count the vote as no if a former replica is alive for the sender, but dead for this node. After a
+            // partition this node may just not have rediscovered that replica yet, and confirming would drop it.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
             // Count the vote as no while this node recovers from a freeze, so that the sender is asked again. Former
             // replicas' requests to rejoin are ignored meanwhile, and confirming the claim would drop those replicas.
@@ -357,7 +358,8 @@ impl Step<'_> {
         (owner.is_confirmed, owner.is_claimant, owner.answers) = (yields, false, Vec::new());
     }
 
-    /// The nodes to ask for their state of the slot. Empty: only the retry timer is set. `None`: nothing is pending.
+    /// The nodes to ask for their state of the slot. An empty list means that the slot waits, but asks nobody: only the
+    /// retry timer is set. `None`: the slot waits for nothing.
     pub(super) fn nodes_awaited_as_owner(&self) -> Option<Vec<Identity>> {
         let is_unknown = |node: &Identity| self.standing(node) == Standing::Unknown;
         match self.slot.owner_state().and_then(|owner| owner.wait.as_ref()) {

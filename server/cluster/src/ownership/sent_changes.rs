@@ -11,8 +11,8 @@ use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate:
 use super::{Message, Output, Slot, Step};
 use crate::storage::Data;
 
-/// The most that is added to the ages of a stored list's changes: one day, because the store's clock wraps. A change
-/// that seems too recent at worst deletes a key that could have stayed.
+/// The longest time that `list_at` adds to the ages of a kept list's changes: one day, because the store's clock wraps.
+/// The cap can make a change seem too recent, which at worst deletes a key that could have stayed.
 const ADDED_AGE_MS_MAX: u64 = 86_400_000;
 
 /// A change list that this node has sent to `owner`. It is kept so that it can be resent if that owner dies.
@@ -55,7 +55,8 @@ impl Step<'_> {
         }
     }
 
-    /// Drops the kept change list once a second node has it, or no node is left that could serve older values.
+    /// Drops the kept change list once the owner has a replica that shares the changes, or once no node is left that
+    /// could serve older values.
     pub(super) fn drop_sent_changes_if_safe(&mut self) {
         let row = &*self.row;
         let is_shared = !row.replicas.is_empty();

@@ -309,8 +309,8 @@ enum Separation {
 /// choice.
 const BALANCING_ROUNDS_MAX: usize = 8;
 
-/// An owner spreads its replicas over a few nodes, its partners. Each may hold this percentage of an equal split at
-/// most.
+/// An owner spreads its replicas over a few nodes, its partners. This is the most that one partner may hold, in percent
+/// of what it would get if the owner's replicas were split equally.
 const PARTNER_SHARE_PERCENT_MAX: u32 = 130;
 
 /// Chooses all replicas. Present replicas stay where they are. Missing ones are added, in other zones if these have
@@ -500,8 +500,8 @@ impl ReplicaAssigner<'_> {
     }
 
     /// Balances the nodes' loads by moving replicas. An overloaded node can be stuck, because every node with room
-    /// already has a copy of its slots. Further rounds then move replicas between the other nodes, to make room
-    /// on those.
+    /// already has a copy of its slots. Further rounds then move replicas among the other nodes, to make room on nodes
+    /// that can take replicas from the overloaded one.
     fn even_out(&mut self) {
         self.balance_once();
         for _ in 0..BALANCING_ROUNDS_MAX {

@@ -152,7 +152,7 @@ impl Draft {
         &self.replicas[start..start + self.replica_count]
     }
 
-    /// Swaps planned owners between slots with the same present holders, so that neighbours get the same owner.
+    /// Swaps planned owners between slots with the same present holders, so that adjacent slots get the same owner.
     fn group_owners_into_ranges(&mut self) {
         let kind = |slot: u16| (self.has_owner[usize::from(slot)], self.current_holders(slot));
         self.owners = group_into_ranges(kind, |slot| self.owners[usize::from(slot)]);

@@ -22,8 +22,8 @@ use super::{
 /// The least number of nodes (partners) over which an owner spreads its replicas. With four, the owner's death raises
 /// each one's load by a quarter until the slots are rebalanced.
 const PARTNERS_MIN: usize = 4;
-/// An owner's replicas move from one node to another if the first is above `OVERLOADED_PERCENT` of its fair share, or
-/// the second is below `UNDERLOADED_PERCENT`.
+/// An owner replaces one of its partners with another node if the partner is above `OVERLOADED_PERCENT` of its fair
+/// share, or if the other node is below `UNDERLOADED_PERCENT`.
 const OVERLOADED_PERCENT: u64 = 107;
 const UNDERLOADED_PERCENT: u64 = 93;
 
@@ -80,8 +80,8 @@ impl PartnerChooser<'_> {
         counted.sort_unstable();
         for (Reverse(held), (owner, node)) in counted {
             let ReplicaPartners { nodes, part } = &self.all[usize::from(owner)];
-            // Keep `node` as a replica node of `owner` only if it already has half of its portion (`part`). A few
-            // replicas may just be left over from slots that changed their owner.
+            // Keep `node` as a partner of `owner` only if it already holds at least half of the replicas that a partner
+            // should hold (`part`). A few replicas may just be left over from slots that changed their owner.
             if nodes.len() < wanted[usize::from(owner)] && held >= part / 2 && !self.shares_zone(owner, node) {
                 self.add(owner, node);
             }

@@ -128,7 +128,8 @@ pub struct SnapshotFile {
 /// Which members have replied since this node's last freeze. Their rows show whether its slots were taken over.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Witnesses {
-    /// The other members that were alive before the freeze. Newer members may have missed a takeover during it.
+    /// The other members that were alive before the freeze. Members that joined later may not know of a takeover that
+    /// happened during the freeze.
     pub known_before: Vec<Identity>,
     /// The members that see this node alive again, and have sent it their rows.
     pub answered: Vec<Identity>,
@@ -156,16 +157,17 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
-            // A failover needs no quorum: it involves only the slot's holders (the nodes in its row). So a silent
-            // holder may be serving the slot unnoticed, unless the quorum that has replied includes another holder.
+            // A failover needs no quorum: it involves only the slot's holders (the nodes in its row). So a holder that
+            // has not replied may have taken the slot over. A quorum of replies rules that out only if it includes a
+            // holder, or if all other holders have ended.
             let holders = || row.holders().filter(|node| known_before.contains(node));
             let has_ended = |node| !matches!((context.standing)(node), Standing::Alive | Standing::Missing);
             let does_quorum_know = has_quorum && (holders().any(has_answered) || holders().all(has_ended));
             let are_enough = has_answered(&row.owner) || holders().all(has_answered) || does_quorum_know;
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
             let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
-            // Require a reply from a node that was not frozen too, unless all members have replied or writes need a
-            // quorum.
+            // A member that was frozen at the same time may have missed a takeover as well. So require a reply from a
+            // member that was not frozen, unless all members have replied or writes need a quorum.
             let is_gap_covered = known_before.iter().all(has_answered)
                 || known_before
                     .iter()

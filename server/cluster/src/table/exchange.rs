@@ -113,8 +113,8 @@ impl RowBatch {
     }
 }
 
-/// The number of ranges, each of which has a digest. Comparing 512 bytes narrows a difference down to 256 of the 16384
-/// rows.
+/// The number of slot ranges, each of which has a digest. Comparing all digests (512 bytes) narrows a difference down
+/// to one range: 256 of the 16384 rows.
 pub(crate) const DIGEST_RANGE_COUNT: usize = 64;
 
 /// For each range, the XOR of its rows' hashes. So a changed row costs two hashes, however large the range is.

@@ -79,8 +79,8 @@ impl Row {
     }
 
     /// Returns a new epoch that is later than the row's epoch and than `after`. The high 32 bits are a counter. The low
-    /// 32 bits hash `maker` and this row, which a node replaces only once. So no epoch is used twice: neither by nodes
-    /// that are cut off from each other, nor by a node that claims the slot from the same owner again.
+    /// 32 bits are a hash of `maker` and this row. A node replaces a given row only once, so no epoch is used twice:
+    /// neither by nodes that are cut off from each other, nor by a node that claims the slot from the same owner again.
     #[must_use]
     pub(crate) fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
         let mut hash = Xxh3Default::new();

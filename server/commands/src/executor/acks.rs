@@ -99,8 +99,8 @@ impl Executor<'_, '_> {
         lacking.iter().for_each(|slot| awaited.insert(*slot));
         match lacking.is_empty() {
             true => Ok(None),
-            // Defer the flush until the replicas exist. The entry node, which sent it to every owner, will retry it
-            // here.
+            // Defer the flush until the replicas exist. The entry node has sent the flush to every owner, and will send
+            // it to this node again.
             false if self.terms.caller.is_node() && awaited.possible_replica_count() >= wanted => {
                 Ok(Some(ExecutionTarget::Here))
             }

@@ -219,8 +219,8 @@ impl Batch {
         }
     }
 
-    /// Returns the offset from which `buf` has only read commands. Only these may wait for another client to load a
-    /// missing key, because they hold up no write. Returns `None` if the last parsed request is not a read.
+    /// Returns the offset from which `buf` has only read commands. Only these reads may wait for another client to load
+    /// a missing key, because no write is queued behind them. Returns `None` if the last parsed request is not a read.
     fn find_start_of_trailing_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));

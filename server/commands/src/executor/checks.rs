@@ -129,7 +129,8 @@ impl Executor<'_, '_> {
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
         if spec.flags.contains(Flags::PROTECTED) {
-            // Checked here, because another node that runs the transaction would not know the client's address.
+            // Check already when the command is queued: the transaction may run on another node, which does not know
+            // the client's address.
             debug::check_allowed(self.settings, &session.client)?;
         }
         if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {

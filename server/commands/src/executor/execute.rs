@@ -166,8 +166,8 @@ pub struct PreparedCommand<'a> {
 }
 
 impl<'e, 's> Executor<'e, 's> {
-    /// An executor that runs every command here, and does not wait for replicas. Its `BatchConditions` may be changed before the
-    /// first command.
+    /// An executor that runs every command here, and does not wait for replicas. Its `BatchConditions` may be changed
+    /// before the first command.
     pub fn new(
         node: &'s Node,
         settings: &'e Settings,
@@ -442,7 +442,7 @@ impl<'e, 's> Executor<'e, 's> {
     }
 
     /// Applies CLIENT REPLY to an executed command, makes a write wait for replicas, and serves unblocked clients. The
-    /// reply starts at `reply_from`. `answered` holds the arguments, unless the command is blocked.
+    /// reply starts at `reply_from`. `answered` holds the command's arguments, or `None` if the command is blocked.
     #[inline(always)]
     fn finish_command(
         &mut self,
@@ -786,16 +786,17 @@ fn reset_caching_and_deliver_pushes(
     {
         tracking.caching = false;
     }
-    // Append pending push messages; a request to close the connection is handled later. Skip this for a remote command,
-    // because invalidations must not overtake its reply.
+    // Append pending push messages, except after a remote command: invalidations must not overtake its reply. If the
+    // mailbox asks to close the connection, that is handled later.
     if !is_remote && !session.caller.is_node() && session.client.mailbox.has_pending() {
         session.client.mailbox.take(out);
     }
 }
 
 /// Writes the push messages that precede a command's reply. A tracking client gets all of them, even those for keys
-/// evicted for this command: it takes a reply as proof that no earlier invalidation is missing. Other clients may get
-/// only some, to save memory: subscribers share one copy of a message only while it stays in their mailboxes.
+/// evicted for this command, because it takes a reply as proof that no earlier invalidation is missing. Other clients
+/// get only as many as one `take` moves. That saves memory: subscribers share one copy of a message while it is in
+/// their mailboxes, but each `out` needs its own.
 #[cold]
 fn write_earlier_messages(session: &Session, out: &mut Vec<u8>) {
     let mailbox = &session.client.mailbox;

@@ -203,7 +203,8 @@ impl Executor<'_, '_> {
         if !spec.single_key && split_of(spec, args).is_none() && slots_of(db, spec, args, |_| {}) == Slots::Many {
             return Err(CROSS_SLOT);
         }
-        // Allow INFO although it normally asks all nodes: in a transaction it reports only on the executing node.
+        // `may_walk` excludes INFO, so that INFO is allowed. It normally asks all nodes, but in a transaction it
+        // reports only on the executing node.
         let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
         if may_walk && self.route_keyspace_command(db, spec, args)?.is_some() {
             return Err(CommandError::err(format_args!(

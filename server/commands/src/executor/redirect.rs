@@ -36,8 +36,8 @@ pub(crate) enum RedirectDecision {
     Here,
     /// Execute it on this node's replica: it only reads, and the client has sent READONLY.
     OnReplica,
-    /// Let it wait, or forward it: the slot has no owner yet or has just moved, or it is a read at the replica port and
-    /// this node has no replica.
+    /// Let it wait, or forward it. This happens if the slot has no owner yet or has just moved. It also happens for a
+    /// read at the replica port if this node has no copy of the slot.
     Proxied(u16),
     /// Refuse it with `MOVED` or `CROSSSLOT`.
     Refused(CommandError),

@@ -11,9 +11,9 @@ use super::blocking::with_background_keyspace;
 /// The number of bytes that one eviction step makes room for.
 const EVICTION_STEP_BYTES: usize = 128 * 1024;
 
-/// Evicts gradually for a large request buffer that is about to be released, and whose content may now be in the store.
-/// Otherwise the next write of any client would have to evict all `bytes` at once. The bytes keep counting as memory in
-/// flight, and a task lowers that count in steps, evicting after each.
+/// Makes room gradually for a large request buffer of `bytes` that is about to be released. Its content may now be in
+/// the store, so the next write of any client would otherwise have to evict that much at once. The bytes stay charged
+/// as memory in flight. A task lowers the charge in steps, and evicts after each step.
 pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     if bytes <= SMALL_BUFFER_BYTES_MAX
         || !node.memory.is_limited()

@@ -220,8 +220,8 @@ impl Executor<'_, '_> {
         self.ks.begin_transaction();
         self.reply_writer(session, out).array(commands.len());
         // Pub/sub messages in the mailbox must be sent before a reply that ends their subscription. Messages and
-        // invalidations that the transaction itself causes must follow its reply. To separate the two, count the
-        // received messages before the first command that does not unsubscribe.
+        // invalidations that the transaction itself causes must follow its reply. To tell the two apart, run the
+        // leading unsubscribe commands, and then note how many messages have arrived so far (`earlier_messages`).
         let (leading, rest) = commands.split_at(commands.iter().take_while(|queued| queued.unsubscribes()).count());
         for queued in leading {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);

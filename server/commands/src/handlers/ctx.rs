@@ -81,11 +81,12 @@ pub struct BlockSpec {
     pub(crate) timeout_ms: Option<u64>,
     /// The reply to send on timeout.
     pub(crate) on_timeout: TimeoutReply,
-    /// Whether the command also runs again when a key is deleted or gets another type, to return an error.
+    /// Whether the command also runs again when one of its keys is deleted or gets another type. XREADGROUP, for
+    /// example, then returns an error.
     pub(crate) wakes_on_delete: bool,
-    /// The arguments with which the command runs again, if they differ from the present ones. An argument that depends
-    /// on the time of its first execution, such as XREAD's `$`, must be replaced, because the command may wait at
-    /// another node later.
+    /// The arguments with which the command runs again, if they differ from the present ones. The command may later
+    /// wait at another node. So an argument whose meaning depends on the time of the first execution, such as XREAD's
+    /// `$`, must be replaced by its value.
     pub(crate) resolved: Option<OwnedArgs>,
     /// Set if the command waits while another client loads its key from the origin. The wait ends early if the waiting
     /// client sends anything more.

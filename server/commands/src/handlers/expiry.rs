@@ -73,7 +73,7 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
 fn persist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let has_deadline = ctx.ks.lookup_uncounted(&key, true).is_some_and(|entry| entry.deadline_ms().is_some());
-    // Do not remove a TTL that the shield has capped because the value may be outdated. The reply is still 1.
+    // Keep the TTL if the shield has capped it, which it does for a value that may be outdated. The reply is still 1.
     if has_deadline && ctx.ks.allowed_deadline_ms(&key, None).is_none() {
         ctx.ks.set_deadline(&key, None);
         ctx.notify_changed(&key, EventClass::GENERIC, "persist");

@@ -23,8 +23,8 @@ static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
 });
 
 /// Whether a command must wait for the replies to the client's earlier remote requests. PUBLISH waits, so that
-/// subscribers can read the earlier writes. A login, RESET or WATCH waits, because an earlier request runs on this node
-/// if its slot moves here, and must then still see the session's old user and watched keys.
+/// subscribers can read the earlier writes. A login, RESET or WATCH waits, because it changes the session's user or
+/// watched keys. An earlier request must still see the old ones if its slot moves here and it runs on this node.
 fn is_barrier(spec: &CommandSpec) -> bool {
     use ConnectionEffect::{LogsIn, Resets, Watches};
     spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE) || matches!(spec.connection, LogsIn | Resets | Watches)

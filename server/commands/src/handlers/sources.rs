@@ -12,7 +12,7 @@ use rondache_store::{
 const DEDUPLICATE_AFTER_SOURCES: usize = 8;
 
 /// The collections at a command's source keys. Reading a small collection that is stored as plain bytes copies it. To
-/// limit these copies, the repetitions of a key in a long list share one.
+/// limit these copies, a key that is repeated after the first `DEDUPLICATE_AFTER_SOURCES` keys reuses its copy.
 pub(super) struct Sources<'k> {
     objects: Vec<Cow<'k, Object>>,
     /// For each key, its position in `objects`. `None` for a missing key.

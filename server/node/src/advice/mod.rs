@@ -103,8 +103,8 @@ impl ClusterShape {
         }
     }
 
-    /// The cluster's capacity for keys with the node count of `size`, relative to its current capacity. Up to
-    /// `replicas + 1` nodes, another node adds only replicas and no capacity.
+    /// The cluster's capacity for keys with the node count of `size`, relative to its current capacity. Until the
+    /// cluster has `replicas + 1` nodes, a new node adds only replicas and no capacity.
     pub fn relative_capacity(self, size: ScenarioSize) -> f64 {
         let room = |nodes: usize| (nodes as f64 / (self.replicas + 1) as f64).max(1.0);
         room(self.node_count_at(size)) / room(self.nodes)

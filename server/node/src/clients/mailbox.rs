@@ -232,8 +232,8 @@ impl Mailbox {
         self.take_while(out, |inner, _| inner.received - (inner.messages.len() as u64) < received);
     }
 
-    /// Moves messages to `out` while `goes_on` returns true. Its second argument is the number of bytes moved so far.
-    /// Returns the reason if the connection must close.
+    /// Moves messages to `out` while `goes_on` returns true. The second argument of `goes_on` is the number of bytes
+    /// moved so far. Returns the reason if the connection must close.
     fn take_while(&self, out: &mut Vec<u8>, goes_on: impl Fn(&Inner, usize) -> bool) -> Option<CloseReason> {
         if !self.has_pending() {
             return None;

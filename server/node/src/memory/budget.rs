@@ -36,7 +36,8 @@ pub const MEDIUM_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The budget for in-flight memory is `maxmemory` divided by this.
 const MAXMEMORY_TO_BUDGET_RATIO: u64 = 8;
-/// The floor for the in-flight budget derived from `maxmemory`. Writes that wait for replicas may use all of it.
+/// The floor for the in-flight budget derived from `maxmemory`. Writes that wait for replicas may use that whole
+/// budget, even if `maxmemory-clients` or the container's limit lowers it for other buffers.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// In a container, the budget is at most the container's limit divided by this. It is small, because the requests of
 /// all entry nodes can arrive at one owner together.
@@ -76,7 +77,7 @@ impl OverdraftPermit {
     }
 }
 
-/// Counts a buffer as memory in flight. It must be lowered or dropped only after the buffer was freed.
+/// Counts a buffer as memory in flight. Lower or drop the charge only after the buffer was freed.
 #[derive(Debug)]
 pub struct InFlightCharge {
     memory: Arc<Memory>,
@@ -93,8 +94,8 @@ impl InFlightCharge {
         }
     }
 
-    /// Sets the buffer's size, but counts 0 up to `SMALL_BUFFER_BYTES_MAX`. So a small buffer that is resized for every
-    /// request does not touch the shared counter.
+    /// Sets the buffer's size, but charges nothing for a size of up to `SMALL_BUFFER_BYTES_MAX`. So a small buffer that
+    /// is resized for every request does not touch the shared counter.
     #[inline]
     pub fn set_if_large(&mut self, bytes: usize) {
         self.set(if bytes > SMALL_BUFFER_BYTES_MAX { bytes } else { 0 });
@@ -120,7 +121,7 @@ impl Memory {
             bytes => (bytes / MAXMEMORY_TO_BUDGET_RATIO).max(BUDGET_BYTES_MIN),
         };
         self.backlog().set_limit(bytes as usize);
-        // Stay below `maxmemory-clients`, so that clients are made to wait before that limit closes them.
+        // Keep the budget below `maxmemory-clients`, so that clients are made to wait before that limit closes them.
         let lower = [
             settings.client_buffers_bytes_max() / 2,
             os::container_memory_limit_bytes().unwrap_or(0) / CONTAINER_TO_BUDGET_RATIO,

@@ -52,8 +52,9 @@ impl RssCeiling {
 }
 
 impl Memory {
-    /// Counts bytes that were written beyond the limit or received from an owner. After every `MEASURE_INTERVAL_BYTES`
-    /// it measures resident memory, wakes the compactor, and shrinks what is left of the temporary bonus on the limit.
+    /// Counts bytes that were written beyond the memory limit or received from an owner. After every
+    /// `MEASURE_INTERVAL_BYTES`, measures resident memory, wakes the compactor, and shrinks what is left of an expired
+    /// rebalance bonus (the temporary raise of the limit).
     pub fn note_written(&self, bytes: u64) {
         let ceiling = &self.ceiling;
         let has_grown = || {
@@ -90,7 +91,7 @@ impl Memory {
     }
 
     /// Measures resident memory, and updates `is_near_oom_kill` and the cap on the keys' memory. A lower cap applies at
-    /// once. Above the ceiling it first turns huge pages off, and returns free pages to the system.
+    /// once. If resident memory is above the ceiling, first turns huge pages off and returns free pages to the system.
     pub(super) fn update_cap_from_rss(&self) {
         let Some(&(ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
             return;

@@ -115,8 +115,8 @@ impl Memory {
         }
     }
 
-    /// Whether slot transfers to this node should pause until compression has made room. Wakes the compactor if the
-    /// node is nearly full, because it may not have seen the latest writes.
+    /// Whether slot transfers to this node should pause until compression has made room. If the node is nearly full,
+    /// wakes the compactor, which may not have seen the latest writes.
     pub fn is_compression_behind(&self) -> bool {
         let (state, limit_bytes) = (&self.compaction, self.limit_bytes.load(Relaxed));
         let is_full =
@@ -216,7 +216,8 @@ impl CompactionPolicy {
         let is_behind = is_saving && percent >= PAUSE_TRANSFERS_FROM_PERCENT;
         let was_paused = self.behind_since_ms.is_some() && !state.has_pause_timed_out.load(Relaxed);
         self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
-        // Above the limit, the pause of slot transfers needs no timeout: compression or eviction ends it.
+        // While the keys exceed the memory limit, the pause of slot transfers needs no timeout: compression or eviction
+        // ends the pause.
         let has_pause_timed_out =
             percent <= 100 && self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + TRANSFER_PAUSE_MS_MAX);
         state.has_pause_timed_out.store(has_pause_timed_out, Relaxed);
@@ -293,8 +294,8 @@ impl CompactionPolicy {
             self.compress_credit.saturating_add(earned).saturating_sub(spent).min(full_scan_bytes(task.limit_bytes));
         self.has_saved |= work.saved_bytes > 0;
         if let Some(credit) = &mut self.move_credit {
-            // A collection counts as only a few scanned bytes. Charge a minimum per step, so that a full pass over
-            // collections also costs about `limit_bytes`.
+            // Scanning a collection counts as only a few bytes. Charge a minimum per step, so that a full pass over a
+            // store of collections also costs about `limit_bytes` of credit.
             let spent =
                 spent.max((task.limit_bytes / (ADDRESS_STRIPES * SHARDS) as u64).min(DEFRAG_STEP_BASE_COST_MAX));
             *credit = (*credit + work.moved_bytes * SCAN_CREDIT_PER_MOVED_BYTE)

@@ -17,11 +17,11 @@ use rondache_store::{Store, evict::kept::KeptKeysMeter};
 
 use super::Memory;
 
-/// Commands on types other than lists may exceed the limit of kept keys by `maxmemory` divided by this. A queue
-/// consumer records each popped job in a hash or a sorted set. If that write failed, the job would be lost, and the
-/// queue would never drain.
+/// Commands on types other than lists may exceed the memory limit of kept (never evicted) keys by `maxmemory` divided
+/// by this. The reason: a queue consumer records each popped job in a hash or a sorted set. If that write failed, the
+/// job would be lost, and the queue would never drain.
 const MAXMEMORY_TO_RESERVE_RATIO: u64 = 16;
-/// The scan that measures kept keys makes this many full passes for every `maxmemory` bytes written to them.
+/// The scan that measures kept keys makes this many full passes while `maxmemory` bytes are written to kept keys.
 const SCANS_PER_MAXMEMORY_WRITTEN: u64 = 32;
 /// The maximum number of scan steps per call. They take a few milliseconds.
 const SCAN_STEPS_PER_CALL_MAX: u64 = 2048;

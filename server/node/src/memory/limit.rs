@@ -38,7 +38,7 @@ const LIMIT_FLOOR_PERCENT: u64 = 70;
 /// The amount by which resident memory exceeds its tolerated size is averaged over about this many measurements.
 const SMOOTHING_TICKS: u64 = 16;
 
-/// The reserve for defragmentation is `maxmemory` divided by this. It is held for `DEFRAG_RESERVE_TICKS` measurements.
+/// To give defragmentation room, the limit is lowered by `maxmemory` divided by this, for `DEFRAG_RESERVE_TICKS` ticks.
 const DEFRAG_RESERVE_DIVISOR: u64 = 32;
 const DEFRAG_RESERVE_TICKS: u32 = 100;
 
@@ -59,7 +59,7 @@ pub(super) struct Limit {
     excess_bytes: u64,
     reserve_ticks: u32,
     /// Whether the node is still evicting for a lowered `maxmemory`. Meanwhile the limit is not raised for rebalancing,
-    /// because keys would keep the extra memory.
+    /// because keys that should be evicted would occupy the extra memory.
     is_lowering_limit: bool,
     bonus_bytes: u64,
     bonus_ticks: u32,
@@ -74,8 +74,8 @@ impl Limit {
         self.tolerated_bytes = self.tolerated_bytes.max(self.tolerated_bytes_min());
     }
 
-    /// Sets `maxmemory`. A new value resets the limit's adjustments for fragmentation and rebalancing, and tolerates
-    /// the memory that is resident now.
+    /// Sets `maxmemory`. A new value resets the limit's adjustments for fragmentation and rebalancing. The memory that
+    /// is resident at that moment counts as tolerated: it does not lower the effective limit.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
             self.is_lowering_limit = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
@@ -176,8 +176,8 @@ impl Limit {
         Some(self.bytes() as f64 * nominal(maxmemory * factor) / nominal(maxmemory))
     }
 
-    /// The part of the empty node's memory that is exempt from `maxmemory`. It tapers off, so that a higher `maxmemory`
-    /// never gives a lower limit.
+    /// The part of the empty node's memory that is exempt from `maxmemory`. The exemption shrinks gradually as
+    /// `maxmemory` grows, so that a higher `maxmemory` never gives a lower limit.
     fn exempt_baseline_bytes(&self, maxmemory_bytes: u64) -> u64 {
         self.empty_bytes.min(SMALL_MAXMEMORY_BYTES.saturating_sub(maxmemory_bytes))
     }

@@ -293,7 +293,7 @@ impl Memory {
     }
 
     /// The memory that `maxmemory` limits. Cheap enough for every write, because it publishes this thread's count only
-    /// beyond [`UNPUBLISHED_BYTES_MAX`].
+    /// when that count has changed by more than [`UNPUBLISHED_BYTES_MAX`].
     #[inline]
     pub(super) fn key_bytes(&self) -> u64 {
         match self.meters.unpublished_delta_bytes() {
@@ -323,7 +323,8 @@ impl Memory {
 
     /// Records that the size of an in-flight buffer of this thread has changed. No keys are evicted for it.
     pub fn count_in_flight(&self, before: usize, now: usize) {
-        // Add before publishing and subtract afterwards, so that no other thread counts the buffer as memory of keys.
+        // Count growth before publishing, and shrinkage afterwards, so that no other thread mistakes the buffer for
+        // memory of keys.
         self.meters.in_flight_buffer_bytes.fetch_add(now.saturating_sub(before), Relaxed);
         self.publish_thread_usage();
         self.meters.in_flight_buffer_bytes.fetch_sub(before.saturating_sub(now), Relaxed);

@@ -63,15 +63,15 @@ const DEFERRED_EVICTION_DIVISOR: u64 = 32;
 
 /// Ticks that compression gets to make room before a lowered limit evicts keys.
 const COMPRESSION_GRACE_TICKS: u64 = 10;
-/// The same after an operator has lowered `maxmemory`. The compactor may first have to train a dictionary, and its
-/// thread has a low priority.
+/// Replaces `COMPRESSION_GRACE_TICKS` after an operator has lowered `maxmemory`. It is longer, because the compactor
+/// may first have to train a dictionary, and its thread has a low priority.
 const FIRST_COMPRESSION_GRACE_TICKS: u64 = 100;
 
 /// The most that [`Memory::raise_limit_for_uncompressed_keys`] adds to the limit for copied values that are not
 /// compressed yet.
 const UNCOMPRESSED_ALLOWANCE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Huge pages are enabled when the node uses this much memory. They would only make a smaller node larger.
+/// Huge pages are enabled when the node uses this much memory. On a smaller node they would only add resident memory.
 const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Without `maxmemory`, smaller cache sizes are simulated only if the node uses at least this much memory.
@@ -157,8 +157,9 @@ impl Memory {
     }
 
     /// Returns the room for keys if `maxmemory` were multiplied by `factor`, as a multiple of the memory that keys use
-    /// now. `empty_bytes` is the node's use without keys. Without `maxmemory` the result is infinite, except that on a
-    /// large enough node a factor below 1 scales the current use.
+    /// now. `empty_bytes` is the node's use without keys. Without `maxmemory` the result is infinite. Exception: if
+    /// `factor` is below 1 and the node uses at least `SHRINK_SIMULATION_BYTES_MIN`, the current use stands in for
+    /// `maxmemory`.
     pub fn relative_capacity_if_scaled_by(&self, factor: f64, empty_bytes: u64) -> f64 {
         let used = self.current_usage().dataset_bytes() as f64;
         let limit = self.limit.lock().bytes_if_scaled_by(factor).unwrap_or(
@@ -407,8 +408,8 @@ impl Memory {
             // owners of this node's replicas time to evict their shares, too.
             let (margin, used) = (pressure::eviction_margin_bytes(now), self.current_usage().dataset_bytes());
             let next = now.min(used + margin).saturating_sub(margin / 2);
-            // Go no further than two steps below the current memory use. On a large node, the owners need many ticks
-            // to free `margin / 2` bytes here, and the next local write would have to evict all of that itself.
+            // Keep the limit within two `LIMIT_STEP_BYTES` below the current use. On a large node, the owners need many
+            // ticks to free `margin / 2` bytes here, and the next local write would have to evict all of that itself.
             let next = next.max(now.min(used).saturating_sub(2 * LIMIT_STEP_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;

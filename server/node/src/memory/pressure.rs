@@ -37,14 +37,15 @@ const EVICTIONS_PER_ROUND_MAX: f64 = 4096.0;
 /// Each tick multiplies the number of evictions expected from owners by this. Some never arrive: an owner may have
 /// died, or have no key to evict.
 const EXPECTED_EVICTIONS_DECAY_PER_TICK: f64 = 0.95;
-/// From this percentage of its limit on, an owner that evicts for a full replica chooses among all its keys, because it
-/// would soon have to evict anyway.
+/// An owner that evicts for a full replica normally picks keys which that replica holds. From this percentage of its
+/// own limit on, the owner chooses among all its keys, because it would soon have to evict anyway.
 const NEARLY_FULL_PERCENT: u64 = 90;
 
 /// A request to evict keys, which a node that is short of memory sends to the owners of the slots that it replicates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EvictionDemand {
-    /// The sum of all fractions of keys that this node has asked owners to evict. [`EVICTION_SHARE_ALL`] means 100 %.
+    /// A running total of the fractions of keys that this node has asked owners to evict. [`EVICTION_SHARE_ALL`] means
+    /// 100 %.
     pub shares: u64,
     /// Whether the node has no room for further writes.
     pub is_full: bool,
@@ -127,8 +128,8 @@ impl Memory {
         }
     }
 
-    /// The fraction of the used memory that exceeds the limit minus the margin. `None`: there is no excess, or memory
-    /// is being freed in the background.
+    /// The fraction of the used memory that lies above the limit less `eviction_margin_bytes`. `None`: there is no
+    /// excess, or memory is being freed in the background.
     fn excess_fraction(&self) -> Option<f64> {
         let limit_bytes = Some(self.limit_bytes.load(Relaxed)).filter(|&bytes| bytes > 0)?;
         let used_bytes = self.current_usage().dataset_bytes();
@@ -181,9 +182,9 @@ impl Memory {
         Some(share)
     }
 
-    /// Evicts the fraction `share` of the keys that `replica` holds for this node, or of all own keys if this node is
-    /// nearly full too. Returns whether to warn the operator that this node evicts despite ample room: it is less than
-    /// half full, or has no limit.
+    /// Evicts the fraction `share` of the keys that `replica` holds for this node. If this node is nearly full too,
+    /// evicts that fraction of all its own keys. Returns `true` if this node is less than half full or has no limit:
+    /// the operator should then be warned that it evicts despite ample room.
     pub fn evict_for_replica(
         &self,
         ks: &mut Keyspace<'_>,

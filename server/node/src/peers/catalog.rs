@@ -176,8 +176,9 @@ fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
-/// The key of the entry that records up to which version the tombstones of `kind` were discarded. Peers use it to infer
-/// deletions, so it is sent only together with all users and rules. Release 0.1 forwards it unchanged.
+/// The key of the entry that records up to which version the tombstones of `kind` were discarded. A peer infers from
+/// this entry that older items missing from the message were deleted. So the entry is sent only together with all users
+/// and rules. Release 0.1 forwards it unchanged.
 fn newest_dropped_tombstone_key(kind: Kind) -> ItemKey {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
@@ -194,8 +195,8 @@ pub fn cluster_version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> 
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
-/// The key of the entry that keeps the hash of the default user's last configured value, after that value was removed
-/// from the configuration. If even one node configures the same value again, the password is restored.
+/// The key of the entry that remembers the default user's removed configuration, as a hash. One node that configures
+/// the same value again is then enough to restore the password.
 fn removed_password_key() -> ItemKey {
     (Kind::Configured, "removed password".to_owned())
 }
@@ -356,8 +357,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Returns an item's configured value. If the configuration sets only the default user's password, permissions set
-    /// by ACL SETUSER are preserved.
+    /// Returns an item's configured value. If the configuration gives the default user only a password, the result
+    /// keeps the permissions that ACL SETUSER has set.
     fn configured_value(&self, item: &ItemKey) -> Option<String> {
         let own = self.own.get(item)?;
         let (passwords, permissions) = split_passwords(own);
@@ -576,8 +577,9 @@ impl Catalog {
         }
     }
 
-    /// Adds this node's configured password to the default user's rules. So during a rolling restart a restarted node
-    /// accepts both the old and the new password. This ends when the user is changed after the node's start.
+    /// Adds this node's configured password to the default user's rules, while the members have not agreed on it yet.
+    /// So during a rolling restart a restarted node accepts both the old and the new password. Adds nothing if the
+    /// default user was changed after the node's start.
     fn with_own_password(&self, item: &ItemKey, rules: &str) -> String {
         let is_pending =
             *item == default_user_key() && self.unagreed_config_items().any(|(pending, _)| pending == item);

@@ -125,9 +125,9 @@ impl Cluster {
     }
 }
 
-/// The addresses of a node with these settings: the first address of each kind, as it is advertised. Without a secret
-/// only nodes on the same machine can be members. So a node that listens on all addresses then gives them its loopback
-/// address.
+/// The addresses of a node with these settings: the first address of each kind, as it is advertised. Without a cluster
+/// secret only nodes on the same machine can be members. A bus port that listens on all addresses is then advertised
+/// with the loopback address, unless an address to advertise is configured.
 #[must_use]
 pub fn own_addrs(settings: &Settings) -> Addrs {
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));

@@ -77,7 +77,7 @@ impl Obstacles {
         }
     }
 
-    /// Reports the recorded commands that a cluster refuses as problems. Called when a second node has joined.
+    /// Reports as problems all recorded commands that a cluster refuses. Called when a second node has joined.
     pub fn report_all_as_problems(&self) {
         self.0.lock().iter_mut().for_each(|((db, _), group)| group.report_as_problem(*db));
     }

@@ -17,7 +17,8 @@ use super::{
     status::{ClusterStatus, MemberState, MemberStatus},
 };
 
-/// How long an ongoing problem stays listed after it was last raised. It must be raised at least once a second.
+/// How long an ongoing problem stays listed after it was last raised. Callers must raise such a problem at least once a
+/// second.
 pub const ONGOING_PROBLEM_TTL: Duration = Duration::from_secs(3);
 /// How long a problem is shown if it is a one-time event.
 pub const ONE_TIME_PROBLEM_TTL: Duration = Duration::from_mins(5);

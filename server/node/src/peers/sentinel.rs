@@ -12,8 +12,8 @@ pub type MemberWithAddr<'s> = (&'s MemberStatus, SocketAddr);
 
 /// The members that clients may use, with the master first. Empty while the node looks for its cluster.
 ///
-/// The master is the owner of the first whole database, or else of slot 0. Any node serves all keys, so a replica or
-/// another member takes its place as soon as it is dead or leaving.
+/// The master is the owner of the first whole database, or else of slot 0. As soon as that owner is dead or leaving, a
+/// replica or another member takes its place, because any node serves all keys.
 #[must_use]
 pub fn usable_members_master_first<'s>(status: &'s ClusterStatus, settings: &Settings) -> Vec<MemberWithAddr<'s>> {
     let slot = (0..DATABASES).find_map(|db| settings.cluster.whole_databases.database(db).whole_slot()).unwrap_or(0);

@@ -32,7 +32,8 @@ pub enum SurveyMessage {
     Ask,
     /// The sender's details.
     Details(Box<MemberDetails>),
-    /// Asks the owner of a key for [`SurveyMessage::Found`]: the question's id, the database and the key.
+    /// Asks a key's owner to reply with [`SurveyMessage::Found`]. The fields are the question's id, the database and
+    /// the key.
     LookUp(u64, u8, Vec<u8>),
     /// The question's id, and the key's type, TTL and size. `None`: the key does not exist.
     Found(u64, Option<KeyFacts>),

@@ -21,9 +21,9 @@ use super::log_queue;
 /// Changes the log level at run time. Global, because the process has only one `tracing` subscriber.
 static LEVEL_RELOAD_HANDLE: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 
-/// Writes log lines to `logfile`, or else to a standard stream. The caller must run the returned closure on a new
-/// thread. Only the binary calls this. A service that embeds a node has its own subscriber, which this would not
-/// replace.
+/// Sends log lines to `logfile`, or else to a standard stream. The caller must run the returned closure on a new
+/// thread. Only the binary calls this function: a service that embeds a node has its own `tracing` subscriber, which
+/// this function would not replace.
 ///
 /// # Errors
 /// The file cannot be opened.

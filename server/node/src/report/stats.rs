@@ -54,7 +54,8 @@ pub struct CommandCounters {
 /// The counters of one worker.
 #[derive(Debug)]
 pub struct WorkerStats {
-    /// By index in the command table, followed by those of subcommands: see `table::subcommand_counter`.
+    /// The counters of the commands, by index in the command table. The counters of subcommands follow them: see
+    /// `table::subcommand_counter`.
     pub commands: Box<[CommandCounters]>,
     /// Executed commands.
     pub executed: Counter,

@@ -63,8 +63,8 @@ pub struct Session {
     pub remote: RemoteState,
     /// The state of reads that wait for other clients to load their keys from the origin.
     pub read_wait: ReadWait,
-    /// Deduplicates this client's reports of commands that cannot run in a cluster: the time of the last report in
-    /// seconds, and the hashes of all reports in that second.
+    /// Keeps this client's commands that a cluster refuses from being recorded more than once a second. Holds the
+    /// second of the latest such command (boot clock), and the hashes of the commands recorded in that second.
     pub(crate) obstacles: (u64, Vec<u64>),
     /// Whether commands can skip the special checks: the client is logged in, gets all replies, is not at the sentinel
     /// port, and has no transaction, subscriptions or tracking. [`Session::update_is_plain`] updates it.

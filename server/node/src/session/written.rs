@@ -8,8 +8,8 @@ const POSITIONS_MAX: usize = 1024;
 
 /// The slots that a connection has written to, with the position of the last write in each.
 ///
-/// Bound: `POSITIONS_MAX` positions, then one bit per slot. Without positions, writes that a failover has lost are
-/// not noticed. But WAIT still counts only replicas that have all present writes of these slots.
+/// Bound: `POSITIONS_MAX` positions, then one bit per slot. Without positions, WAIT does not notice that a failover has
+/// lost a write. It still counts only replicas that have every write which the slots' owners have now.
 #[derive(Debug, Default)]
 pub struct WrittenSlots {
     positions: HashMap<u16, SlotPosition>,

@@ -146,8 +146,9 @@ impl Node {
     fn mark_active(&self) {
         let activity = &self.activity;
         if activity.is_idle() {
-            // Refresh the clock that timestamps the change lists, before any thread sees the node awake. It lags while
-            // the node is idle, so a write could lose against an older one after a partition.
+            // Refresh the clock that timestamps the change lists, before any thread sees the node awake. That clock
+            // lags while the node is idle. With a stale timestamp, a write could lose against an older one after a
+            // partition.
             let now_ms = clock::boot_ms();
             self.store.changes().tick(now_ms, 0);
             activity.woken_ms.store(now_ms, Relaxed);

@@ -169,8 +169,8 @@ impl BlockedCommands {
         BlockedHandle { ticket, waiting, is_silent, reply, timeout_ms }
     }
 
-    /// Marks earlier attempts of `retry` as replaced, so that they pop no element. The shards of its keys must be
-    /// locked.
+    /// Marks earlier attempts of `retry` (same write id) as replaced, so that they pop no element. The shards of
+    /// `retry`'s keys must be locked.
     pub fn supersede_earlier_attempts(&self, ks: &mut Keyspace<'_>, retry: &BlockedCommand) {
         let Some(key) = retry.keys.first() else { return };
         let shard = ks.key(key).shard();

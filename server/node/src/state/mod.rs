@@ -183,8 +183,8 @@ impl Node {
         logging::set_level(settings.log_level);
     }
 
-    /// Checks the next command of a transaction or a script. Nothing is evicted or sent to replicas until the
-    /// transaction or script ends, so its memory needs a bound of its own.
+    /// Checks whether the next command of a transaction or script may use more memory. Nothing is evicted or sent to
+    /// replicas until the transaction or script ends, so its memory needs a bound of its own.
     ///
     /// # Errors
     /// The command would write, and the earlier ones have used up `TRANSACTION_BYTES_MAX`.

@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 use super::Node;
 use crate::{peers::routing::guard::HEARTBEAT_INTERVAL_MS, report::stats::WorkerStats};
 
-/// A worker is stalled after this many times `suspicion-timeout` without progress, which is 3.6 s by default. It is not
-/// shorter, because a command on a big key may take seconds, and a failover costs more than that: all slots have to be
-/// copied back to the node.
+/// A worker counts as stalled after this many times `suspicion-timeout` without progress: 3.6 s in all by default. The
+/// wait is this long because a command on a big key may take seconds. A failover would cost more than waiting, because
+/// all slots would have to be copied back to the node.
 const STALL_TIMEOUT_FACTOR: u64 = 3;
 
 /// The progress of all workers.
@@ -94,7 +94,8 @@ impl StallWatch {
         is_stalled
     }
 
-    /// Checks the workers. While one is stalled, blocks the calling thread and all its tasks, unless `replicas` is 0.
+    /// Checks the workers. While one is stalled, blocks the calling thread and all its tasks. That stops gossip, so
+    /// that other members take over this node's slots. Never blocks if the `replicas` setting is 0.
     pub fn block_while_stalled(&mut self, node: &Node) {
         // Skip the check while the node is idle, because worker heartbeats then slow to one a second. A missed one
         // wakes the node, and the checks resume.

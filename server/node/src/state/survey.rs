@@ -86,7 +86,8 @@ impl Survey {
         self.links.get_or_init(|| links);
     }
 
-    /// Returns the receiver of the messages for [`Node::on_survey_message`]. Receivers from later calls get no messages.
+    /// Returns the receiver of the messages for [`Node::on_survey_message`]. Call it only once: the receiver from a
+    /// second call would get no messages.
     pub fn open_inbox(&self) -> mpsc::Receiver<ReceivedSurveyMessage> {
         let (sender, receiver) = mpsc::channel(INBOX_LEN_MAX);
         self.inbox.get_or_init(|| sender);

@@ -15,12 +15,12 @@ use tokio::time::{sleep, timeout};
 
 use super::{BatchEnd, Connection, READ_BUF_LEN};
 
-/// The interval of two checks for a large request: whether the memory budget has room for it now, and, if it is read
-/// beyond the budget, whether its client sends fast enough.
+/// How often a connection with a large request checks whether the memory budget has room for that request. While the
+/// request is read beyond the budget, the client's sending rate is checked at least this often.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A client whose request is read beyond the memory budget must send this fast while others wait for that right. It is
-/// disconnected if it falls behind by more than [`STALL_MAX`].
+/// The minimum sending rate of a client whose request is read beyond the memory budget. It applies only while other
+/// connections wait to exceed the budget. A client that falls behind by more than [`STALL_MAX`] is disconnected.
 const RECEIVE_BYTES_PER_MS_MIN: usize = 256;
 const STALL_MAX: Duration = Duration::from_secs(2);
 

@@ -27,7 +27,8 @@ use crate::remote::{
 /// What may interrupt the wait for remote requests.
 #[derive(Default)]
 struct RemoteWaitInterrupts {
-    /// Whether the command may take long. Then the client gets its messages meanwhile, and may be unblocked or killed.
+    /// Whether the command may wait for long. During such a wait the client gets its push messages, and may be
+    /// unblocked or killed.
     is_blocking: bool,
     /// Whether more input from the client ends the wait. That applies to reads that wait for another client's load.
     ends_on_client_input: bool,
@@ -102,8 +103,8 @@ impl Connection {
         // Register first, then check. Otherwise an event in between would be missed.
         let has_mail = interruptions.is_blocking && self.session.client.mailbox.register_waker(cx.waker());
         if has_mail && self.session.client.mailbox.is_killed() {
-            // Close at once only if no owner has the command. Otherwise unblock it there and await the reply, so that
-            // an element that was just popped still reaches the client.
+            // The client was killed. Close at once only if no owner has the command. Otherwise unblock the command at
+            // its owner and await the reply, so that an element that was just popped still reaches the client.
             if worker.links.batch_mut(key).is_none_or(|remote| remote.has_unsent_requests()) {
                 return Poll::Ready(None);
             }

@@ -25,8 +25,8 @@ use crate::{
     },
 };
 
-/// While a command is blocked, at most this many bytes are read from the client. A close that follows more input
-/// is noticed only after the wait.
+/// While a command is blocked, at most this many bytes are read from the client. If the client sends more and then
+/// closes the connection, the node notices the close only after the wait.
 const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
 
 impl Connection {
@@ -99,8 +99,8 @@ impl Connection {
         self.write_unsent().await
     }
 
-    /// Moves push messages from the mailbox to `unsent`, so that they precede the next reply. Takes only those that had
-    /// arrived when the mailbox's counter was `received`.
+    /// Moves push messages from the mailbox to `unsent`, so that they precede the next reply. Takes only the messages
+    /// that had already arrived when the mailbox's `received_count` returned `received`.
     pub(super) fn queue_push_messages(&mut self, received: u64) {
         let mut messages = Vec::new();
         self.session.client.mailbox.take_up_to(received, &mut messages);

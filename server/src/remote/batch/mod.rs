@@ -226,8 +226,8 @@ impl RemoteBatch {
         }
     }
 
-    /// The context that is sent to `node` ahead of its requests, if any: queue position, client address, slots to
-    /// cover.
+    /// The context that is sent to `node` ahead of its requests, if any: a blocking command's position among blocked
+    /// clients, the client's address, and the slots that `node` must cover for a command on all keys.
     pub(crate) fn preface(&self, node: Target) -> Option<Preface> {
         let (turn, slots) = match &self.kind {
             Kind::AllSlots(walk) => (0, walk.shares.iter().find(|(of, _)| *of == node)?.1.as_bytes().to_vec()),
@@ -559,7 +559,7 @@ impl RemoteBatch {
     }
 
     /// Handles local writes that the replicas have not confirmed. A write with a write id is retried if its slot has
-    /// moved. The other replies become errors.
+    /// moved. Every other unconfirmed write gets an error reply.
     pub(crate) fn retry_or_fail_unconfirmed_writes(&mut self, unconfirmed: &[UnackedWrite]) {
         let mut lost = Vec::new();
         for write in unconfirmed {

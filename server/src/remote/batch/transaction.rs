@@ -116,8 +116,8 @@ struct Command {
 /// Bound: the client's query buffer limit, which has limited the queued commands.
 #[derive(Debug)]
 pub(crate) struct CrossSlotTransaction {
-    /// The commands of each slot, in the order in which the slots run. Starting one moves its bytes into a remote
-    /// request.
+    /// One unit per slot, in the order in which the units run. When a unit starts, its encoded commands move into a
+    /// remote request.
     units: Vec<SlotUnit>,
     commands: Vec<Command>,
     new_request: NewRequest,
@@ -314,7 +314,7 @@ fn split_exec_reply(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
     Ok(elements)
 }
 
-/// Whether the command is DEL or UNLINK, recognised as the only writes that are split by slot and sum their replies.
+/// Whether the command is DEL or UNLINK. No other write is split by slot and has the replies of its parts summed.
 fn deletes_keys(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE) && matches!(spec.spread, Spread::Split(Merge::Sum))
 }

@@ -29,8 +29,8 @@ use smallvec::SmallVec;
 use super::{Link, Links, RemoteBatchKey};
 use crate::remote::batch::{RemoteBatch, State};
 
-/// The number of buckets in which a link remembers its latest queued reads, to find duplicates. Indexed by slot modulo
-/// this.
+/// The number of buckets in which a link remembers its latest queued reads, to find duplicates. A read's bucket is its
+/// slot modulo this number.
 const LEADER_BUCKETS: usize = 16;
 /// The longest reply that identical reads may share. Longer ones would bypass the owner's limit on reply bytes per
 /// frame.

@@ -501,8 +501,8 @@ impl Links {
         self.decided.clear();
         let mut frames = SmallVec::<[OpenFrame; 2]>::new();
         let mut is_held_up = false;
-        // The slots in which a read awaits a copy of another read's reply. Later requests for them must not overtake
-        // it.
+        // The slots in which a read awaits a copy of another read's reply. Later requests for these slots must not
+        // overtake the waiting read.
         let mut following = SmallVec::<[u16; 4]>::new();
         for index in 0..remote.items.len() {
             let item = &mut remote.items[index];
@@ -764,7 +764,8 @@ fn assign_replies(
         let (status, len) = items.next().ok_or(BadReply::WrongCount)?;
         has_any = true;
         match status {
-            // Retry this request, too: it ran after a write to the same slot that a change of owner has lost.
+            // This request ran after a write to the same slot, and that write was lost when the slot's owner changed.
+            // So retry this request, too.
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
             // The transaction has not run: an owner of version 0.1 that stops before EXEC replies with its last `+OK`
             // or `+QUEUED`. Retry it, unless the batch has later requests for the slot. The owner may have run them, so
@@ -1012,8 +1013,8 @@ impl Links {
         self.next_tick
     }
 
-    /// Wakes the batches whose retry or deadline is due, or whose slots have other routes. Also follows changes of the
-    /// peers, shrinks idle queues, and updates the lowest write id that may still be retried.
+    /// Wakes the batches whose retry or deadline is due, or whose slots' routes have changed. Also connects to new
+    /// peers, ends links to dead ones, shrinks idle queues, and updates the lowest write id that may still be retried.
     pub(crate) fn tick(&mut self, routing: &Routing, now: Instant) {
         self.update_peers(routing);
         let kept_bytes = QUEUE_BYTES_KEPT / self.links.len().max(4);

@@ -16,7 +16,8 @@ use rustix::time::{ClockId, clock_gettime};
 use super::*;
 use crate::replication::link;
 
-/// The program's allocator. The one of glibc merges freed blocks in batches, which takes a random step milliseconds.
+/// The same allocator as in the server. glibc's allocator merges freed blocks in batches, which would add milliseconds
+/// to a random step of the test.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -36,10 +37,11 @@ impl StepTimings {
     }
 }
 
-/// Each step counts with its shorter time of two equal runs. A virtual machine adds its own pauses to a thread's
-/// processor time: up to a millisecond, at other steps in each run.
+/// Runs the same steps twice, and takes the shorter time of each step. The reason is that a virtual machine adds its
+/// own pauses to a thread's processor time: up to a millisecond, at different steps in each run.
 ///
-/// The change list has 14,000 entries here. Removing repeated keys from the longest one, with 32,768, takes 1 to 3 ms.
+/// The change list has 14,000 entries here. Removing repeated keys from a list of the maximum length, 32,768 entries,
+/// takes 1 to 3 ms.
 #[test]
 #[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {

@@ -43,9 +43,9 @@ fn heal_partition(world: &mut World) -> usize {
     bytes
 }
 
-/// For each type: commands that create the key `K`, writes on the losing side of a partition that make the winner
-/// delete `K`, and writes that do not. A write marked `!` is also tested with `K` missing on the losing side. `O` is
-/// another key of the same type.
+/// Three lists for each type: commands that create the key `K`, writes that must delete `K` at the winner when a
+/// partition heals, and writes that must not. The writes run on the losing side. A write marked `!` is also tested with
+/// `K` missing on that side. `O` is another key of the same type.
 const CONFLICT_CASES_BY_TYPE: [(&str, &str, &str); 8] = [
     (
         "set K 1",
@@ -195,7 +195,8 @@ fn slot_does_not_resume_before_the_rivals_deletions_are_merged() {
     let TestNode { node, storage, .. } = &mut world.0[1];
     let (is_done, began) = (AtomicBool::new(false), Barrier::new(2));
     storage.execute_order(slot(), Order::Park);
-    // Repeat `Unpark`, so that the other thread has time to see the stale key if the slot resumes before `Merge`.
+    // The slot must not be served before `Merge` has deleted the stale key. Repeat `Unpark`, so that the other thread
+    // has time to notice if it is.
     let orders = [vec![Order::Unpark; 100_000], vec![Order::Merge(theirs)]].concat();
     std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -101,8 +101,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|half| char::from_digit(half.into(), 16)).collect()
 }
 
-/// Adds an encoded example of `T` for each nested enum variant. If the golden file has one, decodes and re-encodes that
-/// one instead, so that a changed format shows.
+/// Adds an encoded example of `T` for each nested enum variant. If the golden file has an example for the variant,
+/// decodes and re-encodes the stored example instead, so that a changed format shows as a difference.
 fn add_message_examples<T: Serialize + DeserializeOwned>(
     lines: &mut ExamplesByFormat,
     stored: &ExamplesByFormat,

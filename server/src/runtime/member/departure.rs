@@ -48,11 +48,11 @@ impl<T: PartialEq> WatchedCount<T> {
 #[derive(Debug)]
 pub(super) struct Departure {
     began: Instant,
-    /// Detects stuck handoffs: the slots that still need this node, and the bytes that members have copied to new
-    /// replicas.
+    /// Two counts that stop changing when the handoffs are stuck: the slots that still need this node, and the bytes
+    /// that members have copied to new replicas.
     progress: WatchedCount<(usize, u64)>,
-    /// Detects that the load balancer has stopped sending clients: the accepted connections, and the failed `/readyz`
-    /// checks up to `READYZ_FAILURE_THRESHOLD`.
+    /// Two counts that stop changing once the load balancer sends no more clients: the accepted connections, and the
+    /// failed `/readyz` checks (capped at `READYZ_FAILURE_THRESHOLD`).
     visits: WatchedCount<(u64, u64)>,
 }
 
@@ -98,8 +98,8 @@ impl Coordination {
         let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;
         let stayed: Vec<_> =
             self.view.live().filter(|member| stays(member)).map(|member| NodeRun::of(&member.info)).collect();
-        // Do not stop at once as the last member while others are frozen or cut off: they may return and need its
-        // changes.
+        // The last live member must not stop at once while other members are frozen or cut off: they may return and
+        // need this node's changes.
         let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
         let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > STALL_TIMEOUT;
         let checks = self.node.cluster.control.readyz_refusals.load(Relaxed).min(READYZ_FAILURE_THRESHOLD);

@@ -47,8 +47,8 @@ const SLOTS_PER_MESSAGE_MAX: usize = 256;
 /// The approximate maximum number of changes in one such message.
 const CHANGES_PER_MESSAGE_MAX: usize = 50_000;
 
-/// Handles the merge of two clusters. If this node's cluster stays, deletes the keys that the other one has changed. If
-/// it is absorbed, notifies its members, and shuts this node down.
+/// Handles the merge of two clusters. If this node's cluster absorbs the other, deletes the keys that the other cluster
+/// has changed. If this node's cluster is absorbed, notifies the other members, and shuts this node down.
 pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Receiver<ClusterMergeStep>) {
     while let Some(merge) = merges.recv().await {
         match merge {
@@ -150,8 +150,8 @@ pub(super) fn switch_to_winning_cluster(
     saved.write(&path)
 }
 
-/// Sends the change lists in `left` to each member of the other cluster, and removes the slots that a member has
-/// handled as their owner. Refreshes the member list each time, because other merging nodes join and get slots.
+/// Sends the change lists in `left` to each member of the winning cluster. Removes a slot from `left` once its owner
+/// has applied the list. Asks each member for the current members, because other merging nodes join and get slots.
 async fn send_changes_to_winner(
     left: &mut Vec<(u16, Vec<Change>)>,
     hash_seed: u64,

@@ -124,7 +124,8 @@ fn gossip_settings(settings: &ClusterSettings) -> GossipSettings {
 }
 
 /// Starts the threads that connect the node with its cluster. They end when the node shuts down. When this returns, a
-/// node without seeds owns every slot, unless it loads a snapshot first. One with seeds owns none, and requests wait until it has found its cluster.
+/// node without seeds owns every slot, unless it loads a snapshot first. A node with seeds owns no slot yet, and
+/// requests wait until it has found its cluster.
 ///
 /// # Errors
 /// The system's error for a thread or a runtime.

@@ -42,12 +42,12 @@ use crate::runtime::snapshots::{
 
 /// How often a restarting node announces to the members which slots its snapshot contains.
 const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a restarting node waits for former members that may be starting too, if it knows of no snapshot. Also the
-/// delay before it reports a longer wait, and before it announces that all slots have owners.
+/// How long a restarting node that knows of no snapshot waits for former members, which may be starting too. Also the
+/// delay before a longer wait is reported as a problem, and before the node announces that all slots have owners.
 const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
-/// If loaded snapshots prove outdated, how long this node goes on cleaning slots that move to it. Their previous owner
-/// may not have deleted the stale keys yet.
+/// If loaded snapshots prove outdated, how long this node goes on deleting stale keys from slots that move to it. A
+/// slot's previous owner may not have deleted them yet.
 const OUTDATED_SLOT_WAIT: Duration = Duration::from_secs(10);
 
 const REFUSED_SNAPSHOT_HINT: &str =
@@ -161,7 +161,7 @@ impl Coordination {
     }
 
     /// Checks whether a member that joins late has served clients since the cluster's snapshots were saved. If so, the
-    /// snapshots are outdated, and all members begin to delete the strings and hashes of the spread databases.
+    /// snapshots are outdated, and all members begin to delete their strings and hashes, except in whole databases.
     fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
         let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
@@ -375,8 +375,8 @@ impl Coordination {
         })
     }
 
-    /// Invalidates the snapshot of the last stop, which serving will make outdated. If that fails, the node shuts down
-    /// without serving, so that the snapshot stays correct.
+    /// Lets the node serve. First invalidates the snapshot of the last stop, because serving makes it outdated. If the
+    /// snapshot cannot be invalidated, the node shuts down without serving, so that the snapshot stays correct.
     fn begin_serving(&mut self) {
         if !self.node.snapshots.is_restarting.swap(false, Relaxed) {
             return;
@@ -401,8 +401,8 @@ impl Coordination {
         }
     }
 
-    /// Gives up loading the snapshot if the members' announcements show that it may be outdated, or if no slot needs
-    /// it.
+    /// Gives up loading the snapshot if the members' offers show that it may be outdated, or if every slot already has
+    /// an owner.
     fn discard_snapshot_if_outdated(&mut self, awaits_members: bool) {
         let Restart { remains, offers, phase, .. } = &mut self.restart;
         let Some(found) = remains.snapshot.take() else { return };

@@ -45,8 +45,8 @@ pub(super) struct StatusPublisher {
     rebalancing: Option<RebalanceStart>,
     /// When each member was first seen (Unix time in ms).
     first_seen_ms: HashMap<Identity, u64>,
-    /// The number of slots without an owner at the last status update. `orphans_logged` is its last stable value, seen
-    /// twice in a row. Only an increase of that is logged.
+    /// The number of slots without an owner at the last status update. `orphans_logged` is the last such number that
+    /// two updates in a row have seen. A warning is logged only when `orphans_logged` grows.
     orphans_seen: usize,
     orphans_logged: usize,
 }

@@ -138,8 +138,8 @@ impl Coordination {
         true
     }
 
-    /// Records which members have stopped together, which makes the node save a snapshot when it ends. If that snapshot
-    /// could be outdated, logs a warning instead.
+    /// Records which members have stopped together, so that the node saves a snapshot when it exits. If that snapshot
+    /// could be outdated, records nothing and logs a warning.
     fn record_stop_outcome(&mut self, have_all_parked: bool) {
         let (is_cut_off, awaits_proof) = (self.stop.is_cut_off, self.coordinator.awaits_proof());
         if let Verdict::Flush(doubt) =

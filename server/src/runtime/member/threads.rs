@@ -119,8 +119,8 @@ async fn wait_for_leave_request(node: &Node) {
     }
 }
 
-/// Sends the cluster thread's heartbeats to the guard against freezes. Blocks that thread while the node is stalled, so
-/// that the other members declare the node dead.
+/// Sends the cluster thread's heartbeats to the freeze guard. While a worker is stalled, blocks the cluster thread, so
+/// that gossip stops and the other members declare this node dead.
 pub(super) async fn run_freeze_guard_heartbeat(node: Arc<Node>) {
     let mut stalls = StallWatch::default();
     let period = Duration::from_millis(HEARTBEAT_INTERVAL_MS);

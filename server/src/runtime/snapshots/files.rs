@@ -148,8 +148,8 @@ pub(crate) enum LoadScope {
     Alone,
     /// For the snapshot of a planned stop: all keys of the slots that this node claims. The file is used only once.
     Once,
-    /// For a member's other snapshots, which may be outdated: of the claimed slots, only keys in whole databases or
-    /// under `restore-prefixes`.
+    /// For a member's other snapshots, which may be outdated: only keys that are in whole databases or match
+    /// `restore-prefixes`, and only in the slots that this node claims.
     InPart,
 }
 

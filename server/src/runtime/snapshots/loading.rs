@@ -44,7 +44,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(2);
 const KEYS_PER_MEMORY_CHECK: u64 = 64;
 const LONG_STRING_LEN: usize = 4096;
 /// Tables are preallocated for at most one key per this many bytes of the file, so that a corrupt key count cannot
-/// exhaust the memory. A key takes about as much in a table.
+/// exhaust the memory. A key also takes about this many bytes in a table.
 const BYTES_PER_KEY_MIN: u64 = 8;
 /// The TTL given to a restored value that the shield protects and that has none. The shield refreshes only values with
 /// a TTL.

@@ -283,9 +283,9 @@ impl History {
         Ok(())
     }
 
-    /// Checks a key's history. Reads do not wait for replicas. So a read may return a write that no client has a reply
-    /// for yet, and a failover may then undo this write. Such reads are not checked. If replicas serve reads, a value
-    /// may be seconds old.
+    /// Whether a key's history is linearizable. Skips reads of an unacknowledged write that a failover may have undone:
+    /// reads do not wait for replicas, so they can see such a write. If replicas serve reads, a read may return a value
+    /// that is up to `REPLICA_STALENESS_MAX` old.
     fn is_linearizable(
         &self,
         options: &Options,
@@ -311,16 +311,17 @@ impl History {
         let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
         let has_made_it = |action: Action| match action {
             Action::Write(value) => found == Some(value),
-            // Any value may stem from an increment: its undone first attempt may have given another number than its
-            // retry.
+            // An increment may explain any value that was read: its first attempt, which a failover undid, may have
+            // produced a different value than its retry.
             Action::Increment(_) | Action::IncrementUnseen => found.is_some(),
             Action::Delete(_) | Action::DeleteUnseen => found.is_none(),
             Action::Read(_) => false,
         };
         let failovers = self.failovers.get(&slot).map_or(&[][..], Vec::as_slice);
         let next_failover = |since: Duration| failovers.iter().copied().find(|at| *at >= since);
-        // A failover may undo a write until the client has its reply. For a write without a reply, use the first
-        // failover after the connection was lost. The bound is inclusive: simultaneous events have no known order.
+        // `told_at` is the last moment at which a failover may undo a write: when the client got the reply. For a write
+        // without a reply, it is the first failover after the connection was lost. A failover at exactly that moment
+        // counts, because simultaneous events have no known order.
         let told_at = |write: &Operation| {
             let ended = self.ended[&write.client];
             write.returned.or_else(|| next_failover(ended)).unwrap_or(ended)

@@ -130,8 +130,8 @@ impl Client {
         self.connection = Some(Connection { host, node_identity: node.identity, session });
     }
 
-    /// Applies the invalidations that have arrived, unless the client awaits a reply. A real connection delays them
-    /// then, too.
+    /// Applies the invalidations that have arrived, unless the client awaits a reply. A real connection also holds
+    /// invalidations back during that wait.
     pub(super) fn process_invalidations(&mut self, history: &mut History) {
         if let Some(connection) = self.connection.as_ref().filter(|_| self.is_idle() && self.role == Role::Caching) {
             let mut mail = Vec::new();

@@ -103,7 +103,8 @@ impl World {
         is_allowed
     }
 
-    /// Whether the others would have a quorum without one of the nodes. Nodes that died earlier still count as members.
+    /// Whether the remaining nodes would keep a quorum if one node died. Nodes that died earlier still count as
+    /// members.
     pub(in crate::simulation) fn can_lose_one_node(&self) -> bool {
         let up = self.active_hosts().len();
         up >= 3 && (up - 1) * 2 > self.counted_members_max()

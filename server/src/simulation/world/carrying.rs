@@ -80,8 +80,8 @@ impl World {
         }
     }
 
-    /// Lets a restarted node ask all other hosts once for its former cluster, as in `thread/joining.rs`. If none of
-    /// them is a reachable member, the node may restart the cluster itself.
+    /// Lets a restarted node ask all other hosts once for its former cluster, as in `thread/joining.rs`. If no
+    /// reachable host runs a member of a cluster, the node may start the cluster again by itself.
     fn ask_saved_members(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
         let mut found = Vec::new();
         for to in (0..self.hosts.len()).filter(|to| *to != host) {

@@ -27,7 +27,8 @@ struct Change {
     node: Option<Identity>,
 }
 
-/// The changes of a round by prefix. The first entry is the rule's state at the start of the round.
+/// The changes of the shield rules in a round, by the rule's prefix. The first entry for a prefix is the rule's state
+/// at the start of the round.
 #[derive(Debug, Default)]
 pub(super) struct RuleChangeLog {
     changes: BTreeMap<&'static str, Vec<Change>>,

@@ -17,7 +17,7 @@ const REPLICATION_LAG_MS_MAX: u64 = 500;
 /// A replica that is frozen for this long may still count as in sync.
 const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
 
-/// What must hold for the keys after a round of faults. Each variant includes the guarantees of those above it.
+/// What must hold for the keys after a round of faults, weakest first. Each variant includes the weaker ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::simulation) enum Guarantee {
     /// No key shows a value that was replaced or deleted.
@@ -84,8 +84,8 @@ impl Faults {
         }
     }
 
-    /// Whether a replica that was cut off with its owner may have a write that was never confirmed. The replica cannot
-    /// know that, and reports the key as replaced.
+    /// Whether a partition may have cut off a replica together with its owner. That replica may hold a write that was
+    /// never confirmed. It cannot know that, and reports the key as replaced, so the key may get deleted.
     pub(in crate::simulation) fn may_isolate_replica_with_owner(&self, options: &Options) -> bool {
         options.replicas > 1 && self.has_cut && self.faulty.len() > 1
     }

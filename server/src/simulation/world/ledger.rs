@@ -9,7 +9,8 @@ use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use super::{Guarantee, STEP_MS, World};
 use crate::simulation::{clients::hash_tag_of, node::SimNode};
 
-/// The database of the canary keys. The clients use database 0. If database 0 is whole, both have keys in slot 0.
+/// The database of the canary keys. The clients use database 0. If that is a whole database, slot 0 holds both the
+/// clients' keys and canary keys.
 const DB: usize = 1;
 const KEYS: usize = 150;
 /// The mean time between two commands that delete or overwrite a canary key.
@@ -116,8 +117,8 @@ impl World {
     }
 
     pub(super) fn probe_and_outdate_canary_keys(&mut self) {
-        // Old values are allowed in two cases. Each side of a partition serves its own values, and a second freeze can
-        // hide a write for as long as it lasts.
+        // Skip the check after a partition or a second freeze, which both allow old values. Each side of a partition
+        // serves its own values. A second freeze can hide a write until that freeze ends.
         let mut missed = std::mem::take(&mut self.ledger.missed);
         missed.retain(|&(host, at)| {
             let (key, may_be_old) = (&self.ledger.keys[at], self.faults.has_cut || self.faults.freezes_ms.len() > 1);
@@ -157,8 +158,8 @@ impl World {
         }
     }
 
-    /// Checks a round: no old value has reappeared, no other key is lost unless the faults allow it, and each loss was
-    /// reported.
+    /// Checks the canary keys after a round. A deleted or overwritten key must not show its old value again. An
+    /// unchanged key may be lost only if the faults allow it, and the loss must have been reported.
     pub(super) fn check_canary_keys(&self) {
         let is_reported = self.last_losses_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
         // A loss may be unreported: evictions are not reported, and a node's reports are gone when it ends.

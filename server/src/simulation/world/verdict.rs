@@ -315,7 +315,8 @@ impl World {
         }
     }
 
-    /// Records an upper bound for a key's deadline: its TTL plus the latest time on any clock since the SET was sent.
+    /// Records an upper bound for a key's deadline: the latest time that any host's clock has shown since the SET was
+    /// sent, plus the TTL.
     pub(super) fn note_deadline(&mut self, timed: TtlWrite) {
         let latest_ms = self.latest_unix_ms(timed.called_ms) + timed.ttl_ms;
         self.checks.deadlines.insert((timed.slot, timed.value), latest_ms);

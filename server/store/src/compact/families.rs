@@ -83,8 +83,9 @@ struct CompressionFamily {
     encoder: Option<Encoder>,
     /// The expected compressed size in percent of the plain size: the result on held-out strings, plus a tolerance.
     expected_percent: usize,
-    /// The running total by which compressed strings exceed their expected size; a high total triggers retraining. It
-    /// stops at zero, so that earlier good results cannot hide a decline (Page's CUSUM, 1954).
+    /// The bytes by which compressed strings have exceeded their expected size, summed up. A high sum triggers
+    /// retraining. A string that compresses better lowers the sum, but never below zero, so that earlier good results
+    /// cannot hide a decline (Page's CUSUM, 1954).
     excess_bytes: usize,
     trained_ms: u64,
     pause_ms: u64,
@@ -193,7 +194,8 @@ impl CompressionFamilies {
         };
         let family = self.families.entry(chosen).or_default();
         let (old_len, new_len) = (len_with(&family.encoder), len_with(&new));
-        // The dictionary is worth keeping even if only some strings compress well: an eighth of the bytes is enough.
+        // Keep the dictionary even if only some strings compress well. It is enough that those strings make up an
+        // eighth of the held-out bytes.
         let is_better = new_len * 100 <= old_len * IMPROVED_SIZE_PERCENT_MAX
             && new.as_ref().is_some_and(|new| compressible_bytes(new, context, trial()) * 8 >= plain_len);
         family.expected_percent = (if is_better { new_len } else { old_len } * 115).div_ceil(plain_len);

@@ -50,8 +50,8 @@ pub(super) struct HotKeys {
     counts: HashMap<u64, u8>,
     window_end_ms: u64,
     plain: HashSet<u64>,
-    /// The keys of `plain`, each with the time until which it stays plain, and its length. Bound: the caller limits
-    /// `plain_bytes`.
+    /// For each key in `plain`: its hash, the time until which its value stays uncompressed (ms), and the value's
+    /// length. Bound: the caller limits `plain_bytes`.
     by_time: VecDeque<(u64, u64, u32)>,
     pub(super) plain_bytes: u64,
 }

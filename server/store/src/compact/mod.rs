@@ -59,9 +59,9 @@ const COMPRESSIBLE_LEN_MIN: usize = 128;
 
 /// Compaction divides the address space into this many interleaved stripes, and walks the store once for each.
 pub const ADDRESS_STRIPES: usize = 16;
-/// A stripe, the part of the address space that one pass compacts, consists of ranges of 2^17 bytes (128 KiB). That is
-/// several times the allocator's runs of pages for small blocks. The ranges repeat every 2 MiB, so each stripe is a
-/// fair sample of the entries.
+/// A stripe is the part of the address space that one pass compacts. It consists of one range of 2^17 bytes (128 KiB)
+/// in every 2 MiB, so it is a fair sample of the entries. A range is several times as long as the page runs in which
+/// the allocator keeps small blocks.
 const STRIPE_BITS: u32 = 17;
 /// The maximum number of buckets that one step examines.
 const STEP_BUCKETS: usize = 128;

@@ -103,8 +103,8 @@ impl Candidates<'static> {
         Self { scope: Scope::All, replica: None, keep: &EvictionExemptions { databases: 0, prefixes: Vec::new() } };
 }
 
-/// One lock stripe of the eviction state. A key's hash selects its queues. Shard *s* is counted and swept by the stripe
-/// *s* mod [`LOCK_DOMAINS`].
+/// A part of the eviction state with a lock of its own. A key's hash selects the domain whose queues hold the key.
+/// Shard *s* is counted and swept by domain *s* mod [`LOCK_DOMAINS`].
 #[derive(Debug, Default)]
 struct EvictionDomain {
     /// Guards the queues. Lock order: after a shard. No other lock is taken while it is held.

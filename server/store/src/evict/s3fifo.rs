@@ -14,14 +14,15 @@ use crate::{
     table::Location,
 };
 
-/// After this many entries of the main queue, the clock hand stops searching for frequency zero and evicts the least
-/// used entry of its current step.
+/// Once the clock hand has spared this many keys of the main queue, it stops searching for a key with frequency zero.
+/// It evicts the least used key that it has seen in its current step.
 const SPARED_KEYS_MAX: usize = 128;
 /// The largest number of records of the small queue that one call examines.
 const SMALL_QUEUE_POPS_MAX: usize = 4096;
 /// The maximum number of steps that a clock hand takes without a victim, before eviction picks a new random shard.
 const CLOCK_HAND_STEPS_MAX: usize = 32;
-/// A shard gets its own clock hand if it has more evictable keys than this, and this many times the average.
+/// A shard gets its own clock hand if it has more than this many times the evictable keys of an average shard. The
+/// average is rounded up.
 const LARGE_SHARD_FACTOR: usize = 64;
 
 /// Whether the shard is so large that it is swept separately. The clock hand that many shards share would otherwise

@@ -73,6 +73,6 @@ fn key_that_is_read_during_each_turn_of_the_hand_stays() {
     };
     assert_eq!(read_used(&mut ks), 5000);
     assert!((0..30_000).all(|_| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
-    // Allow a few losses: shrinking a table moves some keys in front of the clock hand a second time.
+    // Allow a few of the read keys to be evicted: when a table shrinks, the clock hand passes some keys twice.
     assert!(read_used(&mut ks) > 4950);
 }

@@ -180,8 +180,8 @@ impl<'s> Keyspace<'s> {
             _ => false,
         };
         if is_empty && self.remove(key) {
-            // Avoid `notify_change`, which would record a deletion in the change list. After a partition, that could
-            // delete elements that the other side has added.
+            // Avoid `notify_change`, which would record a deletion in the change list. When a partition heals, that
+            // record could delete the key on the other side, with the elements that were added there.
             self.signal_modified(key);
             self.sample_change(key, EventClass::GENERIC, "del");
             self.publish_event(key, EventClass::GENERIC, "del");

@@ -51,8 +51,8 @@ impl<'s> Keyspace<'s> {
         }
         let kind = if self.circumstances.client_id == 0 { ChangeKind::Lapse } else { kind };
         let (store, at_ms, db) = (self.store, self.change_time_ms(), self.circumstances.db as u8);
-        // An owner advances the slot's sequence number after the command, so add 1 here. A replica has already advanced
-        // it.
+        // On an owner, add 1, because it advances the slot's sequence number only after the command. A replica has
+        // already advanced the number.
         let is_uncounted = self.circumstances.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);

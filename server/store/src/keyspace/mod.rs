@@ -571,8 +571,8 @@ impl<'s> Keyspace<'s> {
     /// changes a key must call this once per event.
     #[inline]
     pub fn notify_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
-        // Invalidate the key's lease tokens. Skip deletions, where `note_removal` does it, and TTL changes, expiry and
-        // eviction, which do not mean that the origin's value has changed.
+        // Invalidate the key's lease tokens. Skip deletions, because `note_removal` invalidates the tokens for them.
+        // Also skip TTL changes, expiry and eviction, which do not mean that the origin's value has changed.
         if self.is_shielding()
             && (event == "restore"
                 || !class.intersects(EventClass::GENERIC | EventClass::EXPIRED | EventClass::EVICTED))

@@ -197,8 +197,9 @@ impl<'s> Keyspace<'s> {
         may_be_hidden
     }
 
-    /// Called when a GET has returned a stale value. Expires the key if no reload has begun one `LEASE` after its TTL.
-    /// This is for clients that send EXISTS before each GET: they never get a lease, and reload only a missing key.
+    /// Called when a GET has returned a stale value. Expires the key if its TTL ended at least one `LEASE` ago and no
+    /// client is reloading it. This is for clients that send EXISTS before each GET: they never get a lease, and reload
+    /// only a missing key.
     pub fn expire_if_never_loaded(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         let stale_ms =
@@ -406,8 +407,8 @@ impl<'s> Keyspace<'s> {
         let (times, now) = (rule.effective_times(), self.wrapping_now());
         self.shield.is_invalidating |= self.peek(key).is_some();
         let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
-        // With `LEASE auto`, the value may be outdated even if it arrives after the lease has expired: the automatic
-        // lease time covers most loads, but not all.
+        // With `LEASE auto`, some loads take longer than the lease. So a SET that arrives after the lease has expired
+        // may still come from a load that has missed a change.
         let is_outdated = rule.options.lease_ms.is_none()
             && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
         let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
@@ -471,7 +472,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// For how many more ms loaded values count as possibly outdated, because the shard may have missed a change.
-    /// Returns at least 1 if that period was running when the load `began`, even if it has ended since.
+    /// Returns at least 1 if that period of doubt covered `began`, the start of the load, even if it is over now.
     fn untracked_change_doubt_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
         let [then_ms, left_ms] =
@@ -582,8 +583,8 @@ impl<'s> Keyspace<'s> {
         self.load_record_mut(key).map(|load| load.token())
     }
 
-    /// Decides how to store a value that was loaded with a token. `None`: the token is no longer valid, and its lease
-    /// ends.
+    /// Returns the TTL and marks for a value that was loaded with a lease token. If the token is no longer valid,
+    /// releases its lease and returns `None`.
     pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<ShieldedTtl> {
         let (rule, now) = (self.rule_of_fetched(key)?, self.wrapping_now());
         let Some(fill) = self.load_record_mut(key)?.fill_with_token(token, rule.effective_times(), now) else {

@@ -304,7 +304,8 @@ impl RecordBuffer {
         encode::byte_string(&mut self.bytes, text);
     }
 
-    /// Appends a key, without the fields that have expired by `now_ms`. Appends nothing if none remains.
+    /// Appends a key. `how` is the format and the present time. Hash fields that have expired by then are left out, and
+    /// a hash without any other fields is not appended at all.
     pub fn push_key(&mut self, db: usize, key: &[u8], deadline_ms: Option<u64>, value: Value<'_>, how: (Format, u64)) {
         self.select_db(db);
         let (len, (format, now_ms)) = (self.bytes.len(), how);

@@ -96,8 +96,8 @@ mod kind {
     /// The release candidates of Redis 7.4: deadlines, fields and values.
     pub(super) const HASH_DEADLINES_PRE_GA: u8 = 22;
     pub(super) const HASH_DEADLINES_LISTPACK_PRE_GA: u8 = 23;
-    /// Redis 7.4: as in its release candidates, but preceded by the earliest deadline. In `HASH_DEADLINES` the fields'
-    /// deadlines are relative to that one.
+    /// Redis 7.4: as the `PRE_GA` types, but the hash begins with its earliest field deadline. In `HASH_DEADLINES` the
+    /// fields' deadlines are relative to that earliest one.
     pub(super) const HASH_DEADLINES: u8 = 24;
     pub(super) const HASH_DEADLINES_LISTPACK: u8 = 25;
     /// Redis 8.6: adds the idempotency ids of XADD's IDMP option.
@@ -246,8 +246,8 @@ fn checked_body(payload: &[u8], checks: RestoreChecks) -> Result<(&[u8], Format)
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
     let format = Format::of_version(u16::from_le_bytes(*version));
-    // Even without the version check, refuse an unknown version's type bytes beyond Redis 7.2's: they may mean
-    // anything.
+    // Even without the version check, refuse a payload of an unknown version if Redis 7.2 does not have its type byte.
+    // In an unknown version, such a byte may mean anything.
     if format.is_none() && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {
         return Err(RestoreError::Footer);
     }

@@ -120,8 +120,8 @@ impl Shard {
         now_ms: u64,
         wakes: &mut SendersToWake,
     ) {
-        // Do not remember a write whose reply is too long to store: its retry would get an error, and running it again
-        // is better.
+        // Do not remember the write if its reply is too long to store, because a retry would then get an error. The
+        // write changed nothing, so it is better to let the retry run again.
         let Some(slots) = self.slots.as_deref_mut().filter(|_| forwarded.reply.len() <= REPLY_LEN_MAX) else { return };
         let write = WriteWithReply { id: forwarded.id, reply: Some(forwarded.reply) };
         slots.recent.put(slot, forwarded.retention, &write);

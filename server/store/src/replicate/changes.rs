@@ -63,8 +63,8 @@ pub struct SharedChangeListState {
     /// `write-acks 0` wait for no replica, and do not raise it.
     confirmed: Box<[AtomicU64]>,
     waits_for_replicas: AtomicBool,
-    /// Whether an overwrite or deletion has ever aged out of a change list on this node. The next field says the same
-    /// of members that are gone.
+    /// Whether an overwrite or deletion has ever aged out of a change list on this node. `has_dropped_remotely`:
+    /// whether that has happened on a member that is now gone.
     has_dropped_here: AtomicBool,
     has_dropped_remotely: AtomicBool,
 }
@@ -174,7 +174,8 @@ impl Shard {
         let may_grow = capacity + more <= CHANGE_LIST_CAPACITY_MAX
             && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
         if capacity > 0 && !may_grow {
-            // The longest lists come from one busy slot. With too many keys it overflows whether or not repeats go first.
+            // The longest lists come from one busy slot. If such a list has too many distinct keys, skip the slow
+            // removal of duplicates: the list must be truncated anyway.
             let has_several_slots = slots.changes.iter().any(|change| change.slot != slots.changes[0].slot);
             if has_several_slots || has_room(distinct_keys_at_least(&slots.changes)) {
                 dedup_changes(&mut slots.changes);
@@ -194,9 +195,9 @@ impl Shard {
 
     /// The slot's latest changes of the wanted kinds, at most about `len_max`.
     ///
-    /// Two sorts of single-key changes are omitted or reported as
-    /// `Kind::Touch`, so that they delete no key on another node: those in a whole database, and writes that still
-    /// awaited their replicas when this node yielded the slot. Such writes are never confirmed to their clients.
+    /// Some single-key changes must delete no key on another node, so they are omitted or reported as `Kind::Touch`.
+    /// These are changes in a whole database, and writes that still awaited their replicas when this node yielded the
+    /// slot. Such writes are never confirmed to their clients.
     fn changes_of(
         &mut self,
         slot: u16,
@@ -322,7 +323,8 @@ fn distinct_keys_at_least(changes: &[ChangeEntry]) -> usize {
 /// Keeps one change of each kind for each key, with the latest time.
 fn dedup_changes(changes: &mut Vec<ChangeEntry>) {
     const VACANT: u32 = u32::MAX;
-    // The indexes of the kept changes, by linear probing. A general map would hash each key's hash again.
+    // A hash table with linear probing, which holds the indexes of the kept changes. A `HashMap` would hash each key's
+    // hash again.
     let mask = (4 * changes.len()).next_power_of_two() - 1;
     let mut places = vec![VACANT; mask + 1];
     let subject = |change: &ChangeEntry| (change.hash, change.slot, change.db, change.kind);

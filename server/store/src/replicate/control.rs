@@ -150,8 +150,8 @@ impl SlotControl<'_> {
         self.state().is_provisional = is_provisional;
     }
 
-    /// Makes this node the slot's owner in a new epoch. `is_warm`: keep the data, else start empty. `replicas` are the
-    /// streams to the replicas with the same position as this node.
+    /// Makes this node the slot's owner in a new epoch. Keeps the slot's keys if `is_warm`, and otherwise starts empty.
+    /// `replicas` are the streams to those replicas that are at the same replication position as this node.
     pub fn become_owner(&mut self, epoch: u64, is_warm: bool, replicas: &[Arc<Outgoing>], now_ms: u64) {
         let (slot, role, before) = (self.slot, self.role(), self.position());
         let was_owner = matches!(role, Role::Owner | Role::Parked);
@@ -437,8 +437,8 @@ impl SlotControl<'_> {
         matches!(state.role, Role::Owner | Role::Parked) && state.contains_write(written)
     }
 
-    /// The number of replicas that could take the slot over and have the write at a position. With `None`, counts the
-    /// replicas that have all writes.
+    /// The number of replicas that could take the slot over and have acknowledged the write at `written`. With `None`,
+    /// they must have acknowledged all of the slot's writes.
     pub fn confirming_replica_count(&mut self, written: Option<SlotPosition>) -> usize {
         if written.is_some_and(|at| !self.owns_and_contains_write(at)) {
             return 0;

@@ -101,8 +101,8 @@ impl Shard {
     /// This runs after the command, so a key's current value already includes all of its effects. If one effect has to
     /// be replaced by current values, all are replaced. Otherwise the replica would apply some changes twice.
     ///
-    /// Large collections among these keys are queued again to be sent in pieces. Also returns the keys whose pieces
-    /// must follow at once.
+    /// If such a current value is a large collection, its key is queued again to be sent in pieces. Returns an action
+    /// for each effect, and the keys whose pieces must follow at once.
     pub(super) fn plan_fill_actions<'w>(
         &self,
         link: &mut ReplicaLink,

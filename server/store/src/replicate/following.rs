@@ -53,9 +53,10 @@ impl Shard {
 }
 
 impl SlotControl<'_> {
-    /// Starts to receive a copy of the slot. Deletes all local keys or, in a partial resync, those that differ. Only
-    /// the known owner (`is_owners`) may replace a replica's data with a full copy. A node with outdated data
-    /// (`Role::Behind`) accepts only a partial resync, so that the owner sees its change list first.
+    /// Starts to receive a copy of the slot. A full copy deletes all of the slot's local keys, a partial resync only
+    /// those that differ. A replica accepts a full copy only if the sender is the known owner (`is_owners`). A node
+    /// with outdated data (`Role::Behind`) accepts only a partial resync, so that the owner sees that node's change
+    /// list first.
     pub fn on_fill_begin(&mut self, fill: &SlotCopyStart<'_>, is_owners: bool) -> Result<(), Refusal> {
         let (slot, state) = (self.slot, self.state());
         let may_begin = match (&fill.rejoin, state.role) {

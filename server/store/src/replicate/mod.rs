@@ -82,7 +82,8 @@ pub(crate) struct ReplicaLink {
     /// The stream's overflow count when this replica was added. If the count changes, the replica has missed records.
     pub(crate) generation: u64,
     pub(crate) stage: FillStage,
-    /// The stream position at which this replica was added. Refusals before it concern an earlier copy of the slot.
+    /// The stream position at which this replica was added. If the replica refuses a record from before this position,
+    /// the refusal concerns an earlier copy of the slot.
     pub(crate) start_position: u64,
     /// The stream position of the slot's last record.
     pub(crate) last: u64,
@@ -102,13 +103,14 @@ pub(crate) struct LinkExtras {
     deferred: pieces::DeferredKeys,
 }
 
-/// A replica's progress in effects, for WAIT. It needs separate tracking: acknowledgements contain stream positions,
-/// not effect counts, and a constantly written slot never has all of its effects acknowledged.
+/// Tracks up to which sequence number a replica has the slot's effects, for WAIT. Acknowledgements do not show that:
+/// they contain stream positions, not sequence numbers. Waiting until all effects are acknowledged would not work,
+/// because that never happens in a constantly written slot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AckProgress {
     /// The replica has the slot's effects up to this one.
     confirmed_seq: u64,
-    /// The next checkpoint: an effect count, and the stream position whose acknowledgement confirms it.
+    /// The next checkpoint: a sequence number, and the stream position whose acknowledgement confirms that number.
     next: Option<(u64, u64)>,
 }
 
@@ -227,8 +229,8 @@ impl SlotState {
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
-        // A write of an older epoch counts only if the change list reaches back to it. Keys from before `listed_from`
-        // may have been lost.
+        // A write of an older epoch is known to be present only if the change list reaches back to it. Keys that were
+        // written up to `listed_from` may have been lost.
         written.epoch == self.at.epoch
             || written.seq > self.listed_from && self.history().epoch_ends(self.at.seq).any(is_in)
     }

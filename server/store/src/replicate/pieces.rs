@@ -32,8 +32,9 @@ use crate::{
     types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, stream::Node, zset::ZSet},
 };
 
-/// The effects that copy a large collection are backdated by this much, so that they apply to a key that clients see as
-/// expired. It is exactly one wrap-around of the access clock, so the key still counts as recently used.
+/// The effects that copy a large collection are backdated by this much. Until the copy is complete, the key has a
+/// deadline just after the backdated time: clients see the key as expired, but the effects still apply to it. The
+/// amount is exactly one wrap-around of the access clock, so the key still counts as recently used.
 const EFFECT_BACKDATING_MS: u64 = (ACCESS_MAX as u64 + 1) * 1000;
 
 /// A database, and a key in it.
@@ -250,7 +251,8 @@ fn put_stream_entries(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], node
     }
 }
 
-/// Writes the last effects of a large collection's transfer. They set its real deadline, so it no longer looks expired.
+/// Writes the last effects of a large collection's transfer. They set the key's real deadline in place of the backdated
+/// one (see `EFFECT_BACKDATING_MS`), so the key no longer looks expired.
 fn put_final_effects(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'_>) {
     let key = entry.key();
     if let Value::Object(Object::Stream(stream)) = entry.value() {

@@ -84,7 +84,8 @@ impl RecentWrites {
             self.drop_oldest();
         }
         if self.writes.len() == self.writes.capacity() {
-            // Grow by an eighth. All shards grow at about the same time, so doubling would cause a burst of evictions.
+            // Grow by an eighth. All shards grow at about the same time, so doubling would take much memory at once,
+            // and cause a burst of key evictions.
             self.writes.reserve_exact(self.writes.len() / 8 + 4);
         }
         self.replies.extend(reply.unwrap_or_default());

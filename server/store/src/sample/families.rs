@@ -150,9 +150,10 @@ impl Families {
         self.indexed_entries().find(|(_, known)| has(known)).map(|(index, _)| index)
     }
 
-    /// Returns the index of the key's family (its prefix group), and adds it if it is new. A full table merges families
-    /// with a common parent prefix. If too few share one, the key goes to the catch-all family; with `may_displace`,
-    /// the least read family goes there instead. `on_merge` gets the merged indexes, and the one that replaces them.
+    /// Returns the index of the key's family (its prefix group), and adds the family if it is new. If the table is
+    /// full, families that share a parent prefix with the key are merged. If too few do, the key goes to the catch-all
+    /// family. With `may_displace`, the least read family is merged into the catch-all instead, and the key's family
+    /// takes its place. `on_merge` gets the merged indexes, and the one that replaces them.
     pub(super) fn find_or_add(&mut self, key: &[u8], may_displace: bool, on_merge: impl FnOnce(&[u8], u8)) -> u8 {
         let prefix = family_prefix(key);
         if let Some(index) = self.find(prefix) {

@@ -115,7 +115,8 @@ struct SampledKeyRecord {
     /// reaches the head.
     in_small: MiniatureMask,
     in_main: MiniatureMask,
-    /// The simulated caches that get the key's next write. After a real miss, only those that missed too would load it.
+    /// The simulated caches to which the key's next write applies. After a miss in the real cache that write is a load,
+    /// so it applies only to the simulated caches that missed too.
     loading: MiniatureMask,
     family: u8,
     /// Why the key is missing even from the simulated cache of unlimited size.

@@ -123,8 +123,8 @@ pub struct LoadRecord {
     holder: u32,
     /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
     version: u32,
-    /// After leases have expired in a row without a value: the time from the first of them to the latest lease (ms).
-    /// Otherwise 0.
+    /// If one or more leases in a row have expired without a value: the time from the grant of the first such lease to
+    /// the grant of the latest lease (ms). Otherwise 0.
     fruitless_ms: u16,
     /// When the lease holder's own repeated read stops waiting, in ms after `leased_at`. 0: it has not waited.
     holder_wait_ends_ms: u16,
@@ -293,10 +293,10 @@ impl LoadRecord {
         if wait_ms == 0 { ReadVerdict::Nil } else { ReadVerdict::Wait(wait_ms) }
     }
 
-    /// Whether this is the lease holder's second read, which gets nil again because some libraries (Spring) read twice
-    /// before they load. On a shared connection the second read may be another caller's, so that the nil causes a
-    /// duplicate load. That risk is not taken (`false`) if the value may be outdated, or if the previous lease expired
-    /// without a value: the origin may be down.
+    /// Whether this is the lease holder's second read. That read gets nil again, because some libraries (Spring) read
+    /// twice before they load. On a shared connection the second read may be another caller's, and the nil then causes
+    /// a duplicate load. To avoid that risk, returns `false` if the value may be outdated, or if the previous lease
+    /// expired without a value (the origin may be down).
     fn is_holders_second_read(&self, found: KeyState, reader: Reader) -> bool {
         self.is_held_by(reader)
             && !self.marks.intersects(LoadFlags::ASKED_TWICE | LoadFlags::TOKEN)
@@ -361,8 +361,8 @@ impl LoadRecord {
         Some(lease)
     }
 
-    /// Ends and returns the lease if a deletion makes it useless: its token becomes invalid, or clients have stopped
-    /// waiting for it. The next read then gets a new lease.
+    /// Call when the key is deleted. Ends and returns the lease if it is now useless: it has a token, which the
+    /// deletion invalidates, or clients have stopped waiting for its load. The next read then gets a new lease.
     pub(crate) fn take_useless_lease(&mut self, times: RuleTimes, now: WrappingTime) -> Option<Lease> {
         let is_overdue = self.fruitless_ms > 0 || !self.leased_at.is_within(times.wait_ms, now);
         let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
@@ -406,17 +406,19 @@ impl LoadRecord {
         self.version = self.version.wrapping_add(1);
     }
 
-    /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load is taken as an update of
-    /// the origin, which puts running loads in doubt, unless the key already has that value (`is_same`).
+    /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load means that the origin
+    /// was updated, so running loads may bring an outdated value. The exception is a SET of the value that the key
+    /// already has (`is_same`).
     pub(crate) fn record_set(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
-        // For blocked clients, these times lie in the future, at the end of their wait. Move them back to now: those
-        // clients get this value instead of nil, and will not load.
+        // For blocked clients, `nil_at` and `outdated_nil_at` lie in the future, at the end of the wait. Move both back
+        // to now: those clients get this value instead of nil, and will not load.
         self.nil_at = self.nil_at.earlier_of(now);
         self.outdated_nil_at = self.outdated_nil_at.earlier_of(now);
         let load_ms = match self.lease() {
             Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
-            // Also measure a SET without a lease, if earlier leases timed out. The SET that ended the last lease may
-            // have come from an older load and looked too fast, so the later SETs show the real duration.
+            // If earlier leases timed out, also take a load time from a SET without a lease. The SET that ended the
+            // last lease may have come from an older load, which made the load time look too short. The later SETs show
+            // the real duration.
             None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil_at).min(self.fruitless_ms.into())),
         };
         if !self.expects_set(times.lease_ms, now) && !is_same {

@@ -15,7 +15,8 @@ use super::{
     rules::RuleTimes,
 };
 
-/// The maximum number of remembered prefixes. A load record that has missed more invalidations counts as invalidated.
+/// The maximum number of remembered prefixes. If a load record has missed more invalidations than this, its key is
+/// treated as invalidated.
 const PREFIXES_MAX: usize = 1024;
 
 /// Longer prefixes are truncated to this many bytes.

@@ -170,8 +170,8 @@ impl LoadRecords {
     /// that are older than their `LEASE`. A full table also drops the records that only wait for a `LAG` to pass.
     /// Returns whether no state is left, so that the caller can drop `self`.
     pub(crate) fn clean(&mut self, now: WrappingTime) -> bool {
-        // Older records serve late SETs and negative caching. Keep them only while the table is less than half full, to
-        // leave room for new loads.
+        // Records older than a `LEASE` are still useful for late SETs and cached absences. Keep them only while the
+        // table is less than half full, to leave room for new loads.
         let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.records_max() / 2);
         let is_useful = |load: &LoadRecord| {
             load.has_recent_activity(2 * lease_ms, now)

@@ -256,8 +256,8 @@ impl RuleStats {
 }
 
 impl Leases {
-    /// Drops the leases that have timed out. A client without a token never reports that the origin has no value, so
-    /// its lease times out after a typical load time.
+    /// Drops the leases that have timed out, so that they no longer count against `LOADS`. A client without a token
+    /// never reports that the origin has no value, so its lease times out after a typical load time.
     fn forget_expired(&mut self, lease_ms: u32, now: WrappingTime) {
         let plain_ms = self.p90_ms.map_or(DEFAULT_LOAD_TIME_MS, |ms| ms.saturating_add(LOAD_SLACK_MS)).min(lease_ms);
         for (given, lasts_ms) in self.given.iter_mut().zip([plain_ms, lease_ms]) {

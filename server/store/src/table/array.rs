@@ -193,7 +193,8 @@ impl BucketArray {
     /// The entry at an occupied position, for changes in place.
     #[inline]
     pub(crate) fn entry_mut(&mut self, place: Location) -> EntryGuard<'_> {
-        // SAFETY: the guard borrows the table mutably, so the entry is reached by nothing else; it never drops it.
+        // SAFETY: the guard borrows the table mutably, so nothing else reaches the entry. The guard never drops the
+        // entry.
         let entry = std::mem::ManuallyDrop::new(unsafe { EntryBox::from_raw(self.entry_ptr(place)) });
         EntryGuard { entry, table: std::marker::PhantomData }
     }

@@ -74,7 +74,7 @@ pub struct FlatForm {
 
 impl FlatForm {
     /// Takes `buf`, whose elements begin at `start`. Returns `None` if they are too long to be stored inside an entry.
-    /// If `buf` is then the thread's reusable buffer, its bytes move to an allocation of their own.
+    /// In that case, if `buf` is the thread's reusable buffer, its bytes move to an allocation of their own.
     #[inline]
     pub(super) fn take_if_small(shape: FlatEncoding, count: usize, buf: &mut Buffer, start: usize) -> Option<Self> {
         let len_max = if matches!(shape, FlatEncoding::Hash | FlatEncoding::HashAsTable) {
@@ -91,7 +91,8 @@ impl FlatForm {
         None
     }
 
-    /// Appends the trailer, and returns the bytes to store. Pads them to `old_len` if at most 255 bytes are missing.
+    /// Appends the trailer, and returns the bytes to store. If they are shorter than `old_len` by at most 255 bytes,
+    /// they are padded to that length.
     #[inline]
     pub(crate) fn finish(&mut self, old_len: usize) -> &[u8] {
         let end = self.buf.len();

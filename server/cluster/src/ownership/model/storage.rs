@@ -27,8 +27,8 @@ pub(super) enum Record {
         epoch: u64,
         before: SlotPosition,
     },
-    /// Starts a copy. For a node that returns with data, `rejoin` has the position that it must be at, whether it must
-    /// drop the key, and the new row.
+    /// Starts a copy. `rejoin` is set for a node that returns with data. It holds the position that the node's data
+    /// must be at, whether the node must drop the key, and the new row.
     FillBegin {
         at: SlotPosition,
         history: EpochHistory,

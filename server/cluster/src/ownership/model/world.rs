@@ -237,7 +237,8 @@ impl World {
             "{before:?} {node:?}"
         );
         if is_timer && before.owner != node.row.owner {
-            // Count replicas that the failover's timeout has demoted to learners as faulty: they replied too slowly.
+            // The failover has timed out, and has demoted to learners the replicas that replied too slowly. Count those
+            // replicas as faulty.
             self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
         }
         for output in outputs {
@@ -463,8 +464,8 @@ impl World {
             let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
             let may_go_on =
                 |node: usize| contains_node(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
-            // Do not allow a stale value if all survivors were frozen during the write: they know that their data may
-            // be old.
+            // Never excuse the loss of the write if all survivors were frozen during it. They know that their data may
+            // be old, so they must not serve a stale value.
             write.is_excused |=
                 (!is_known || left().any(may_go_on)) && !left().all(|node| contains_node(write.sleepers, node));
         }

@@ -224,7 +224,7 @@ impl FieldType {
         }
     }
 
-    /// The value of SET's argument. For an unsigned field, a negative number means its two's complement.
+    /// Widens the argument of `BITFIELD … SET`. For an unsigned field, a negative argument is reinterpreted as a `u64`.
     const fn widen_set_argument(self, value: i64) -> i128 {
         if self.is_signed { value as i128 } else { value as u64 as i128 }
     }

@@ -96,7 +96,7 @@ fn edit_or_insert_hash<R>(
     Ok(result)
 }
 
-/// Writes also remove unrelated fields that expired this long ago, because background expiry has then fallen behind.
+/// A write also removes unrelated fields that expired at least this long ago: background expiry has fallen behind.
 const SWEEP_LAG_MAX_MS: u64 = 1000;
 
 /// Removes the expired fields among `names`. Removing every expired field could lock the shard for a second.
@@ -149,8 +149,8 @@ impl<'a> FieldArgs<'a> {
         (from..args.len() - 1).find(|at| args.is(*at, "FIELDS")).ok_or(NUMFIELDS_ERROR)
     }
 
-    /// Parses the fields, from the word `FIELDS` at `at` to the last argument. `bad_count` is the error for a count
-    /// that differs from their number.
+    /// Parses the fields, from the word `FIELDS` at `at` to the last argument. Each field takes `step` arguments. Fails
+    /// with `bad_count` if `numfields` is not positive, or does not match the number of fields given.
     fn parse(args: &Args<'a>, at: usize, step: usize, bad_count: CommandError) -> Result<Self, CommandError> {
         if !args.is(at, "FIELDS") {
             return Err(CommandError::Syntax);

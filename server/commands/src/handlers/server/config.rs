@@ -104,8 +104,9 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             rondache_config::shield::check_cluster_supports_rules(&settings.shield, cluster.version)
                 .map_err(|refusal| set_failed_error("shield-rules", refusal))?;
         }
-        // Refuse settings that would lock out the other members. That happens if the cluster has no secret, and clients
-        // need a login for full access. CONFIG SET causes this by setting a password, so the error names `requirepass`.
+        // Refuse settings that would lock out the other members: without a cluster secret, members are refused once
+        // clients need a login for full access. CONFIG SET gets there by setting a password, so the error names
+        // `requirepass`.
         ctx.node
             .check_settings_admit_peers(settings)
             .map_err(|refusal| set_failed_error("requirepass", &refusal.to_string()))?;
@@ -172,8 +173,9 @@ fn parse_changes<'a>(args: &Args<'a>) -> Result<Vec<ParameterChange<'a>>, Comman
 
 fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> CommandResult {
     for (parameter, name, value) in changes {
-        // If an immutable setting is hidden or names a file, refuse it before parsing the value. Otherwise a client
-        // could guess the hidden value, because setting the same value succeeds, or make the node read any file.
+        // Refuse an immutable setting before parsing the value in two cases. If it is hidden, a client could guess its
+        // value, because setting the present value succeeds. If it names a file, a client could make the node read any
+        // other file.
         let is_other_file = || parameter.name.ends_with("-file") && parameter.get(settings) != **value;
         if parameter.is_fixed && (parameter.is_hidden || is_other_file()) {
             return Err(set_failed_error(name, "can't set immutable config"));

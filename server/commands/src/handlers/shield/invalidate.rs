@@ -22,8 +22,8 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     if prefix.is_empty() {
         return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));
     }
-    // This handler runs once per scan step, so it needs an id to find its progress: the write id, or else the client's
-    // id and count of received bytes, which does not change between steps.
+    // This handler runs once per scan step, so it needs an id to find its progress. The id is the write id if there is
+    // one. Otherwise it is the client's id with its count of received bytes, which is the same in every step.
     let client = &ctx.session.client;
     let id = ctx
         .ks

@@ -22,8 +22,8 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandE
     match shield_verdict(ctx, key)? {
         None | Some(ReadVerdict::Value) => match reply_value_and_get_deadline(ctx, key)? {
             Some(Some(deadline_ms)) if deadline_ms <= ctx.now_ms() => {
-                // The value is past its TTL, but do not delete it here: no key may expire within a transaction or a
-                // script.
+                // The value is past its TTL. Skip the call below, which may expire the key: no key may expire within a
+                // transaction or a script.
                 if ctx.waiting.is_in_transaction_or_script() {
                     return Ok(false);
                 }
@@ -68,8 +68,9 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
     Ok(verdict)
 }
 
-/// If the client got a lease, it stops waiting for other keys, because other clients now wait for its load. If the read
-/// has waited for a load and now gets the normal reply, counts an avoided load in the shield's statistics.
+/// Updates the session and the statistics after the shield's verdict on a read. A client that got a lease no longer
+/// waits for loads of other keys, because other clients now wait for its own load. A read that has waited for a load
+/// and now gets the normal reply counts as an avoided load.
 pub(crate) fn note_shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<ReadVerdict>) {
     ctx.session.read_wait.is_over |= verdict == Some(ReadVerdict::Lease);
     if verdict.is_none() && ctx.has_waited_for_load() {

@@ -54,7 +54,7 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Stores an argument with the TTL that the options ask for. The caller must have checked their condition.
+/// Stores argument `index` with the TTL that `options` ask for. The caller must have checked `options.condition`.
 #[inline]
 pub(super) fn store_with_options(
     ctx: &mut Ctx<'_, '_>,

@@ -59,7 +59,7 @@ type Subscribers = HashMap<u64, Arc<Client>>;
 /// Channels, patterns and shard channels with their subscribers.
 ///
 /// All subscribers get a channel's messages in the same order, because the channel's entry is locked while a message is
-/// delivered. Bound: the clients' own lists, which are limited by their requests.
+/// delivered. Bound: one entry per subscription that a client has requested.
 #[derive(Debug)]
 pub struct Channels {
     plain: DashMap<Box<[u8]>, Subscribers>,

@@ -113,8 +113,8 @@ impl ClusterDescription {
     }
 }
 
-/// When the sender's cluster merges into the receiver's: the keys that clients have replaced or deleted in the sender's
-/// cluster. The receiver deletes these keys, because its values may be outdated.
+/// The keys that clients have replaced or deleted in the sender's cluster. Sent when that cluster merges into the
+/// receiver's. The receiver deletes these keys, because its own values may be outdated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutdatedKeys {
     /// The seed of the keys' hashes.

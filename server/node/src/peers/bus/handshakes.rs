@@ -45,12 +45,12 @@ impl HandshakeLimiter {
         Self { len_max: all.len_max.min(len_max), ..all }
     }
 
-    /// Starts a handshake. The caller must end it as soon as the returned receiver resolves. It counts until the
-    /// receiver is dropped.
+    /// Registers a handshake. The caller must abort the handshake as soon as the returned receiver resolves. It counts
+    /// towards the limit of concurrent handshakes until the receiver is dropped.
     ///
-    /// If there are too many, one is ended. First choice: an address with more than `PER_ADDRESS_SOFT_LIMIT`
+    /// At that limit, one handshake is aborted. First choice: an address with more than `PER_ADDRESS_SOFT_LIMIT`
     /// handshakes. Then: an address that is not a member's (`is_member`). Within that group, the oldest handshake of
-    /// the busiest address is ended. So silent connections displace mainly each other, even if they come from a
+    /// the busiest address is aborted. So silent connections displace mainly each other, even if they come from a
     /// member's address.
     pub fn begin(&self, from: IpAddr, is_member: impl Fn(IpAddr) -> bool) -> oneshot::Receiver<()> {
         let (lease, ended) = oneshot::channel();

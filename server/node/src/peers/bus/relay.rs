@@ -134,8 +134,8 @@ pub async fn relay_connection(
 ) -> Result<(), DialError> {
     let mut onward = connect(to, credentials).await?;
     for stream in [&asker, &onward] {
-        // Closes with RST, so that the kernel drops undelivered bytes. Otherwise a request could arrive long after it
-        // was sent to another node.
+        // Closes with RST, so that the kernel drops undelivered bytes. Otherwise a request could arrive long after its
+        // sender has retried it at another node.
         SockRef::from(stream).set_linger(Some(Duration::ZERO))?;
     }
     let copying = copy_bidirectional_with_sizes(&mut asker, &mut onward, BUFFER_LEN, BUFFER_LEN);

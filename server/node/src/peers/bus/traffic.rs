@@ -21,7 +21,8 @@ impl SentBytesCounters {
         meter
     }
 
-    /// Passes the bytes of each connection since the last call to `add`, and drops the counters of closed connections.
+    /// Calls `add` for each connection, with the bytes sent since the previous drain. Drops the counters of closed
+    /// connections.
     pub(in crate::peers) fn drain_sent_bytes(&self, mut add: impl FnMut(&Identity, u64)) {
         self.0.lock().retain(|(peer, meter)| {
             let is_open = Arc::strong_count(meter) > 1;

@@ -127,9 +127,9 @@ impl Routing {
         self.words[usize::from(slot)].load(Ordering::Relaxed) & HAS_REPLICA_BIT != 0
     }
 
-    /// Changes a slot's route. [`Route::Down`] means that the slot's owner is dead; it is read as [`Route::Parked`]
-    /// while failover is allowed. The caller has locked the slot's shard, and calls [`Routing::notify_routes_changed`]
-    /// after the last change.
+    /// Changes a slot's route. Pass [`Route::Down`] if the slot's owner is dead. While failover is allowed, `route`
+    /// returns [`Route::Parked`] for such a slot. The caller has locked the slot's shard, and calls
+    /// [`Routing::notify_routes_changed`] after the last change.
     pub fn set(&self, slot: u16, route: Route, is_replica: bool) {
         let word = match route {
             Route::Mine => ROUTE_MINE,

@@ -187,8 +187,8 @@ impl Driver {
                 Some(payloads) = self.reach.next_released_payloads() => payloads.iter().for_each(|held| self.on_gossip_payload(held)),
                 () = sleep_until(due) => {}
             }
-            // Checked after every event, so that timers also run in time during a flood of datagrams. Datagrams that
-            // have already arrived are read first. Otherwise members on a busy machine would suspect each other.
+            // Check the timers after every event, so that they also run in time during a flood of datagrams. Read the
+            // waiting datagrams before the timers run. Otherwise members on a busy machine would suspect each other.
             if self.now_ms() >= self.membership.next_due_ms() {
                 self.read_datagrams();
                 self.on_tick();
@@ -354,8 +354,8 @@ impl Driver {
 
     /// Handles the copy of a datagram that has come over TCP.
     fn on_tcp_datagram(&mut self, datagram: &[u8]) {
-        // Read the UDP socket first, where the original usually waits. Otherwise it would count as received only by
-        // TCP.
+        // Read the UDP socket first, where the original datagram usually waits. Otherwise the datagram would count as
+        // received only by TCP.
         self.read_datagrams();
         if let Some(Ok(payload)) = self.sealer.as_mut().map(|sealer| sealer.open(datagram)) {
             self.on_decrypted_datagram(datagram, Some(payload), true);

@@ -62,7 +62,8 @@ async fn resolve_seed_into(seed: &Seed, addrs: &mut Vec<SocketAddr>) -> io::Resu
     result
 }
 
-/// The hosts and bus ports of a name's SRV records, by the name servers and search domains of `/etc/resolv.conf`.
+/// Looks up the hosts and bus ports in a name's SRV records. Uses the name servers and search domains of
+/// `/etc/resolv.conf`.
 async fn srv_targets(name: &str) -> io::Result<Vec<(String, u16)>> {
     let config = fs::read_to_string("/etc/resolv.conf")?;
     let values = |key| config.lines().filter_map(move |line| line.strip_prefix(key)).flat_map(str::split_whitespace);

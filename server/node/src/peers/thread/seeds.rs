@@ -20,8 +20,8 @@ const ROUNDS_BEFORE_BOOTSTRAP: u32 = 4;
 /// If former members neither reply nor refuse connections, this node cannot know whether they are alive. It then tries
 /// for this many rounds, of a second or more each, in case the network comes up later than the node.
 const ROUNDS_AWAITING_SILENT_MEMBERS: u32 = 8;
-/// For how many rounds of asking the seeds a restarted node waits for a node with a lower identity to restart their
-/// cluster. After that it restarts the cluster itself.
+/// A restarted node leaves restarting the cluster to a former member with a lower identity. After this many rounds of
+/// asking the seeds, the node stops waiting and restarts the cluster itself.
 const ROUNDS_AWAITING_OLDER_MEMBER: u32 = 16;
 
 /// An address where a member of the cluster may be.
@@ -83,8 +83,8 @@ pub enum SeedProbeResult {
     SearchingNode(Identity),
     /// This node was never in a cluster, but the seed was, and is about to restart that cluster.
     ReturningMember,
-    /// The connection was refused. Or the seed is ignored, because it was never in a cluster while this node was: a
-    /// former member takes precedence in starting the cluster.
+    /// The connection was refused, or the seed is ignored. A former member ignores a seed that was never in a cluster,
+    /// because former members take precedence in starting the cluster.
     Nobody,
     /// No reply: there is no node, or the network is interrupted.
     Silence,

@@ -403,7 +403,8 @@ impl Outgoing {
     }
 
     /// Appends the unsent frames to `frames`, oldest first, up to about `bytes_max` bytes. Returns whether the replica
-    /// may delay its acknowledgement: `may_delay` is set, nothing waits for it, and few bytes are unacknowledged.
+    /// may delay its acknowledgement. It may if `may_delay` is set, no client or event waits for the acknowledgement,
+    /// and few bytes are unacknowledged.
     pub fn take_frames_with_ack_delay(&self, frames: &mut Vec<Arc<Frame>>, bytes_max: usize, may_delay: bool) -> bool {
         let mut buffer = self.buffer.lock();
         let is_awaited = buffer.is_ack_awaited();
@@ -617,7 +618,9 @@ impl SendBuffer {
         true
     }
 
-    /// Whether there is something to send now: full frames, or a partial one if nothing else is on its way.
+    /// Whether there is something to send now. A full frame is always sent. A partial frame waits until all sent frames
+    /// are acknowledged, unless the replica may delay that acknowledgement. In that case there is also something to
+    /// send if the acknowledgement is awaited: the sender must ask for it.
     fn is_ready_to_send(&self) -> bool {
         let is_under_way = self.frames.front().is_some_and(|first| first.position <= self.sent);
         let has_records = self.open.len() > FRAME_HEAD_LEN;

@@ -97,10 +97,10 @@ const OVERFLOW_ROOM: usize = 16;
 
 /// Maps hash fragments to slots, with open addressing in one sorted array of words.
 ///
-/// A word is (fragment, slot). Its home is proportional to its fragment, and all words are in ascending order of
-/// fragments, with free places between them. This has three effects. A search reads one contiguous piece of memory. It
-/// ends at the first larger fragment, or at a free place, which counts as the largest of all. Growing is one sequential
-/// pass that reads no keys.
+/// A word is (fragment, slot). Its home, the place where probing starts, is proportional to its fragment. All words are
+/// in ascending order of fragments, with free places between them. This has three effects. A search reads one
+/// contiguous piece of memory. A search ends at the first larger fragment, or at a free place, which counts as the
+/// largest of all. Growing is one sequential pass that reads no keys.
 #[derive(Clone, Debug)]
 pub(super) struct IndexSegment {
     /// At least `homes` words, and more if probing has run past the last home position.

@@ -107,9 +107,9 @@ impl Log {
         self.note_appended(id);
     }
 
-    /// Appends an already encoded entry, without counting it in `added`. `fields` are the field names that its stream
-    /// node shares. `own` is 0 if the entry uses those. Otherwise it is the entry's number of fields, and `cells`
-    /// includes their names. Returns `false` unless `id` is higher than all others.
+    /// Appends an already encoded entry, without counting it in `added`. Returns `false` unless `id` is higher than all
+    /// others. `fields` are the field names that the entries of its stream node share. `own` is 0 if the entry uses
+    /// those names. Otherwise `own` is the entry's number of fields, and `cells` includes their names.
     ///
     /// `fields` may be replaced with a copy, which the caller passes with the next entry.
     #[must_use]

@@ -18,7 +18,8 @@ use crate::{
     util::number,
 };
 
-/// Starts a long field or value, whose length follows in four bytes. A lower first byte is the length itself.
+/// The first byte of a long field or value, whose length follows in four bytes. A first byte below this value is itself
+/// the length.
 const LONG_CELL_MARKER: u8 = 0xf0;
 /// A value that is stored as an integer starts with one byte: this plus the integer's width in bytes.
 const INTEGER_CELL_BASE: u8 = 0xf0;

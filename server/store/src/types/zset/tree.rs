@@ -33,7 +33,8 @@ pub(super) trait OrderPosition {
     }
 }
 
-/// A predicate that is true for the first entries and false for the rest defines the position between the two groups.
+/// A predicate defines a position if it is true for all entries up to some point, and false for the rest. That point is
+/// the position.
 impl<F: Fn(f64, u32) -> bool> OrderPosition for F {
     fn is_after_entry(&self, score: f64, id: u32) -> bool {
         self(score, id)
@@ -51,8 +52,9 @@ impl<F: Fn(u32) -> bool> OrderPosition for ScorePosition<F> {
         score < self.score || (score == self.score && (self.ties)(id))
     }
 
-    /// Counts all lower scores instead of using a binary search. For the few dozen entries of a node that is faster:
-    /// the compiler generates branch-free vector code whose cache misses overlap.
+    /// Counts all lower scores instead of using a binary search. For the few dozen entries of a tree node, counting is
+    /// faster: the compiler generates branch-free vector code, and the processor waits for its cache misses in
+    /// parallel.
     fn count_entries_before(&self, scores: &[f64], ids: &[u32]) -> usize {
         let lower: u64 = scores.iter().map(|&score| u64::from(score < self.score)).sum();
         let lower = lower as usize;

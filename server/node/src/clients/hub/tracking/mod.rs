@@ -228,8 +228,8 @@ impl Tracking {
         }
     }
 
-    /// Tells all tracking clients, also those of other nodes, to drop all cached keys, and clears the table. Must be
-    /// called after the keys were removed, so that values that were read in between are dropped, too.
+    /// Tells all tracking clients, also those of other nodes, to drop all cached keys, and clears the table. Call it
+    /// after removing the keys from the store. Otherwise a client could cache a value between the call and the removal.
     pub(super) fn invalidate_all(&self) {
         self.followers.send(Invalidation::All);
         self.invalidate_clients(|_| true);
@@ -297,14 +297,14 @@ impl Tracking {
         self.tracking_started.notified().await;
     }
 
-    /// Housekeeping: sends pending BCAST invalidations, and removes keys beyond the limit and the ids of clients that
-    /// have left. Turns off the store's tracking checks when no client or node needs them.
+    /// Housekeeping: sends pending BCAST invalidations, and trims the table to `tracking-table-max-keys`. Removes the
+    /// ids of clients that no longer track. Turns off the store's tracking checks when no client or node needs them.
     pub fn tidy(&self) {
         self.flush_bcast_invalidations();
         self.trim_table(KEYS_TRIMMED_PER_TICK);
         if self.has_stale_ids.swap(false, Ordering::Relaxed) {
-            // Check each id instead of clearing the table when nobody tracks: a client may be enabling tracking right
-            // now.
+            // Even if no client tracks, check each id instead of clearing the table: a client may be enabling tracking
+            // right now.
             self.table.retain_clients(|id| self.trackers.contains_key(&id));
             let len = self.trackers_len.lock();
             self.live.interest.set_tracking(*len > 0 || !self.followers.is_empty());
@@ -428,7 +428,7 @@ impl ClientIdMap {
         }
     }
 
-    /// The client of another node that writes here under this id, if it wants no invalidations for its own writes.
+    /// Returns the NOLOOP client of another node whose writes run here under the local client id `id`, if any.
     fn remote_client_for(&self, id: u64) -> Option<GlobalClientId> {
         if self.len.load(Ordering::Relaxed) == 0 {
             return None;

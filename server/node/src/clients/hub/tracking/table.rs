@@ -13,7 +13,7 @@ use rondache_store::types::hashing::{KeyedHashBuilder, KeyedMap};
 /// and scanning one partition is quick.
 const PARTITION_COUNT: usize = 256;
 
-/// Key names may take this many bytes times `tracking-table-max-keys` in total, but at least [`KEY_BYTES_BUDGET_MIN`].
+/// The byte budget for all key names is this times `tracking-table-max-keys`, but at least [`KEY_BYTES_BUDGET_MIN`].
 const BUDGET_BYTES_PER_KEY: usize = 128;
 const KEY_BYTES_BUDGET_MIN: usize = 16 * 1024 * 1024;
 
