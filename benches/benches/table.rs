@@ -25,8 +25,8 @@ fn random_keys(count: usize) -> Vec<String> {
 }
 
 fn keyspace(store: &Store) -> Keyspace<'_> {
-    let circumstances = CommandContext { touch: true, ..CommandContext::background_at(1) };
-    Keyspace::new(store, &NoObserver, circumstances)
+    let command_context = CommandContext { touch: true, ..CommandContext::background_at(1) };
+    Keyspace::new(store, &NoObserver, command_context)
 }
 
 fn put(ks: &mut Keyspace<'_>, bytes: &[u8]) {

@@ -70,7 +70,7 @@ pub struct MemberInfo {
     pub weight: u32,
     /// The member's memory, by which the placement adjusts the weight.
     #[serde(default)]
-    pub capacity: Capacity,
+    pub capacity: MemberMemory,
     /// The member's zone (rack, data centre). Replicas are placed in other zones if possible. Empty: none.
     pub zone: String,
     /// Whether the member is leaving: it hands off its slots and gets no new ones.
@@ -83,7 +83,7 @@ pub struct MemberInfo {
 
 /// A member's memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Capacity {
+pub struct MemberMemory {
     /// The member's `maxmemory`. 0: no limit.
     pub bytes: u64,
     /// Whether the member's weight is derived from `bytes`, because no operator has set a weight.

@@ -8,7 +8,7 @@ use rondache_protocol::bus::forward::{ForwardEncoder, RequestOptions, kind};
 /// Wraps `requests` in a valid `FORWARD` payload. The bits of `flags` choose the request options.
 fn frame_of(flags: u8, requests: &[u8]) -> Vec<u8> {
     let is_set = |bit: u8| flags >> bit & 1 == 1;
-    let manner = RequestOptions {
+    let request_options = RequestOptions {
         is_resp3: is_set(0),
         is_retry: is_set(1),
         is_unit: is_set(2),
@@ -19,7 +19,7 @@ fn frame_of(flags: u8, requests: &[u8]) -> Vec<u8> {
     };
     let mut payload = Vec::new();
     let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);
-    encoder.push_request(&mut payload, manner, 1, requests);
+    encoder.push_request(&mut payload, request_options, 1, requests);
     encoder.finish(&mut payload);
     payload
 }

@@ -274,17 +274,17 @@ impl<'e> EntryNode<'e> {
         let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
         let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
         let range = first.request.start..last.request.end;
-        let (manner, first_target) = (first.manner, first.target);
+        let (request_options, first_target) = (first.request_options, first.target);
         let worker = &mut *self.worker;
         let mut served = ForwardedGroupState {
             ends: std::mem::take(&mut worker.ends),
             first: WriteId { origin: worker.links.origin(), number: first.number },
-            is_unit: manner.is_unit,
+            is_unit: request_options.is_unit,
             is_retry: first.may_have_run,
             reads_replica: false,
             reader: ReadingClient {
                 id: self.session.client.id,
-                patience: manner.patience,
+                patience: request_options.patience,
                 waited_ms: remote.load_waited_ms(now),
             },
             age_ms: remote.age_ms(now),
@@ -295,12 +295,12 @@ impl<'e> EntryNode<'e> {
         // Pass on the user, for the ACL checks of commands that scripts call. The requests themselves are already
         // checked.
         session.login.user.clone_from(&self.session.login.user);
-        session.adopt_request_options(&manner, worker.links.origin());
+        session.adopt_request_options(&request_options, worker.links.origin());
         session.remote.preface = remote.preface(Target::Here).map(Arc::new);
         session.modes.reads_replicas = self.session.modes.reads_replicas;
         session.pushes.tracking = self.session.pushes.tracking.take();
-        let watch = self.session.watch.take_if(|_| manner.is_watched);
-        let is_unwatched = manner.is_watched && watch.is_none();
+        let watch = self.session.watch.take_if(|_| request_options.is_watched);
+        let is_unwatched = request_options.is_watched && watch.is_none();
         // The WATCH is missing here if another node held it. Changes may then have been missed, so use a watch that
         // aborts EXEC. A retry of a transaction that has already run still gets its stored reply.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
@@ -315,13 +315,13 @@ impl<'e> EntryNode<'e> {
         let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
         let end = worker.runner.run(self.node, &mut session, input, &mut replies, mode);
         self.session.pushes.tracking = session.pushes.tracking.take();
-        if manner.is_unit && first_target == Target::Here {
+        if request_options.is_unit && first_target == Target::Here {
             // The transaction's keyless commands may have changed connection modes. Copy these to the client's session.
             (self.session.modes.no_touch, self.session.modes.reads_replicas) =
                 (session.modes.no_touch, session.modes.reads_replicas);
             self.session.modes.closes |= session.modes.closes;
         }
-        if manner.is_watched && !is_unwatched {
+        if request_options.is_watched && !is_unwatched {
             // Give the WATCH back to the client's session. It is still set if the transaction has not run yet.
             self.session.watch = session.watch.take();
         } else if matches!(remote.kind, Kind::Plain(PlainBatchState { begins_watch: true, .. }))
@@ -338,7 +338,7 @@ impl<'e> EntryNode<'e> {
         }
         remote.written.append(&mut worker.runner.tools.scratch.written);
         for mut write in worker.runner.tools.scratch.unacked.drain(..) {
-            let nth = if manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
+            let nth = if request_options.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = indexes.get(nth).copied();
             remote.unacked.push(write);
         }
@@ -369,9 +369,9 @@ impl<'e> EntryNode<'e> {
 fn can_share_batch(remote: &RemoteBatch, before: usize, after: usize) -> bool {
     let (Some(before), Some(after)) = (remote.items.get(before), remote.items.get(after)) else { return false };
     before.request.end == after.request.start
-        && before.manner == after.manner
+        && before.request_options == after.request_options
         && before.number + 1 == after.number
-        && !before.manner.is_unit
+        && !before.request_options.is_unit
         && !before.may_have_run
         && !after.may_have_run
 }
@@ -452,7 +452,7 @@ impl RemoteRequestCollector for RemoteBatch {
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            manner: RequestOptions {
+            request_options: RequestOptions {
                 user,
                 is_tracked,
                 ..request_options_for(session, is_blocking || is_watch || is_tracked)
@@ -475,7 +475,7 @@ impl RemoteRequestCollector for RemoteBatch {
                 let mut new_request = NewRequest { slot, ..new_request };
                 // Tell the owner if the client already watches keys. If that earlier WATCH was lost, EXEC must abort
                 // despite this new one.
-                new_request.manner.is_watched =
+                new_request.request_options.is_watched =
                     is_watch && (session.watch.is_some() || session.remote.watched != Slots::None);
                 let new_request =
                     if reads_replica { target_replica_if_possible(executor, new_request, self) } else { new_request };
@@ -495,8 +495,8 @@ impl RemoteRequestCollector for RemoteBatch {
                     None => self.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
                 }
                 if let Some(item) = self.items.last_mut().filter(|item| item.target == Target::Owner) {
-                    let may_merge =
-                        spec.is_some_and(|spec| may_merge(executor.settings, spec, &planned.args, &item.manner));
+                    let may_merge = spec
+                        .is_some_and(|spec| may_merge(executor.settings, spec, &planned.args, &item.request_options));
                     item.mergeable_as = planned.index.filter(|_| may_merge);
                 }
             }
@@ -531,7 +531,7 @@ impl RemoteRequestCollector for RemoteBatch {
                     merge,
                     parts: 1,
                     places: Vec::new(),
-                    is_resp3: new_request.manner.is_resp3,
+                    is_resp3: new_request.request_options.is_resp3,
                 });
                 self.start_all_slots_fanout(&executor.node.cluster.routing);
             }
@@ -546,11 +546,11 @@ impl RemoteRequestCollector for RemoteBatch {
 }
 
 /// Whether a read may share one reply with identical queued reads: see `links/merging.rs`.
-fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, manner: &RequestOptions) -> bool {
+fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, request_options: &RequestOptions) -> bool {
     spec.can_share_reply()
-        && manner.client == 0
-        && manner.user == 0
-        && (manner.reader == 0 || settings.shield.protecting_rule(args.get(1)).is_none())
+        && request_options.client == 0
+        && request_options.user == 0
+        && (request_options.reader == 0 || settings.shield.protecting_rule(args.get(1)).is_none())
 }
 
 /// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.
@@ -561,7 +561,7 @@ fn with_shield_reader(
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) -> NewRequest {
-    if !spec.flags.contains(Flags::SHIELDED) || new_request.manner.client != 0 {
+    if !spec.flags.contains(Flags::SHIELDED) || new_request.request_options.client != 0 {
         return new_request;
     }
     let reader = executor.ks.command_context().reader;
@@ -578,7 +578,10 @@ fn with_shield_reader(
     {
         plain.reads = Some(WaitingReads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
     }
-    NewRequest { manner: RequestOptions { reader: reader.id, patience, ..new_request.manner }, ..new_request }
+    NewRequest {
+        request_options: RequestOptions { reader: reader.id, patience, ..new_request.request_options },
+        ..new_request
+    }
 }
 
 /// Addresses a read to a replica, if there is one. If the batch already has a request for the same slot, the read goes
@@ -593,9 +596,11 @@ fn target_replica_if_possible(
         false => executor.node.cluster.read_routes.peer(new_request.slot).map(Target::Replica),
     };
     match target {
-        Some(target @ Target::Replica(_)) => {
-            NewRequest { target, manner: RequestOptions { reads_replica: true, ..new_request.manner }, ..new_request }
-        }
+        Some(target @ Target::Replica(_)) => NewRequest {
+            target,
+            request_options: RequestOptions { reads_replica: true, ..new_request.request_options },
+            ..new_request
+        },
         _ => new_request,
     }
 }
@@ -609,13 +614,18 @@ fn push_single_slot_transaction(
 ) {
     let Some(queued) = session.transaction.take() else { return };
     executor.scratch.refused.insert(new_request.slot);
-    let manner = RequestOptions {
+    let request_options = RequestOptions {
         is_unit: true,
         is_watched: session.watch.is_some() || session.remote.watched != Slots::None,
-        client: if session.remote.watched == Slots::None { new_request.manner.client } else { session.client.id },
-        ..new_request.manner
+        client: if session.remote.watched == Slots::None {
+            new_request.request_options.client
+        } else {
+            session.client.id
+        },
+        ..new_request.request_options
     };
-    let new_request = NewRequest { manner, is_write: queued.has_command_with_any_flag(Flags::WRITE), ..new_request };
+    let new_request =
+        NewRequest { request_options, is_write: queued.has_command_with_any_flag(Flags::WRITE), ..new_request };
     remote.push(new_request, None, |requests| {
         write_request([&b"MULTI"[..]].into_iter(), requests);
         queued.specs().for_each(|(spec, args)| encode_queued_command(session, spec, &args, requests));
@@ -662,19 +672,19 @@ fn encode_queued_command(session: &Session, spec: &CommandSpec, args: &Args<'_>,
 /// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests. If that
 /// includes the client's id, also records that other nodes hold state for the client.
 fn request_options_for(session: &mut Session, needs_client: bool) -> RequestOptions {
-    let mut manner = RequestOptions {
+    let mut request_options = RequestOptions {
         db: session.db as u8,
         is_resp3: session.resp == RespVersion::V3,
         no_touch: session.modes.no_touch,
         ..RequestOptions::default()
     };
     // With CLIENT TRACKING NOLOOP, send the client's id, so that its own writes cause no invalidations for it.
-    manner.is_noloop = session.pushes.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
-    if needs_client || manner.is_noloop {
-        manner.client = session.client.id;
+    request_options.is_noloop = session.pushes.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
+    if needs_client || request_options.is_noloop {
+        request_options.client = session.client.id;
         session.remote.is_held = true;
     }
-    manner
+    request_options
 }
 
 /// Splits a multi-key command into one request per slot, each with that slot's keys.
@@ -699,7 +709,12 @@ fn push_split(
     }
     mark_slots_refused(&mut executor.scratch.refused, &keys);
     let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
-    remote.gathers.push(SplitCommand { merge: split.merge, parts, places, is_resp3: new_request.manner.is_resp3 });
+    remote.gathers.push(SplitCommand {
+        merge: split.merge,
+        parts,
+        places,
+        is_resp3: new_request.request_options.is_resp3,
+    });
 }
 
 /// Adds a copy of the request for this node, and for each peer that owns slots. Pub/sub and scripting commands go to
@@ -731,7 +746,12 @@ fn push_for_all_nodes(
         });
         parts += 1;
     }
-    remote.gathers.push(SplitCommand { merge, parts, places: Vec::new(), is_resp3: new_request.manner.is_resp3 });
+    remote.gathers.push(SplitCommand {
+        merge,
+        parts,
+        places: Vec::new(),
+        is_resp3: new_request.request_options.is_resp3,
+    });
 }
 
 /// Adds the requests for one poll of WAIT. They go to the owners of the slots that the connection has written to, and
@@ -762,7 +782,7 @@ pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: 
         merge: Merge::Replicas,
         parts,
         places: Vec::new(),
-        is_resp3: new_request.manner.is_resp3,
+        is_resp3: new_request.request_options.is_resp3,
     });
 }
 

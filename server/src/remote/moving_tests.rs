@@ -91,11 +91,11 @@ impl Owner {
     }
 
     /// Sends the transaction over the link. Returns its status and reply.
-    fn exec(&mut self, manner: RequestOptions) -> (Status, String) {
+    fn exec(&mut self, request_options: RequestOptions) -> (Status, String) {
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, Self::ID.origin);
-        let manner = RequestOptions { is_unit: true, client: 7, ..manner };
-        encoder.push_request(&mut payload, manner, Self::ID.number, &encode_requests(&INCR_TRANSACTION));
+        let request_options = RequestOptions { is_unit: true, client: 7, ..request_options };
+        encoder.push_request(&mut payload, request_options, Self::ID.number, &encode_requests(&INCR_TRANSACTION));
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
         self.serving.handle_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
@@ -127,9 +127,10 @@ fn watched_retry_options() -> RequestOptions {
 #[test]
 fn owner_without_the_watch_aborts_a_transaction_that_did_not_run_before() {
     let in_resp3 = RequestOptions { is_resp3: true, ..watched_options() };
-    for (manner, aborted) in [(watched_options(), "*-1|"), (in_resp3, "_|"), (watched_retry_options(), "*-1|")] {
+    for (request_options, aborted) in [(watched_options(), "*-1|"), (in_resp3, "_|"), (watched_retry_options(), "*-1|")]
+    {
         let mut owner = Owner::new();
-        assert_eq!(owner.exec(manner), (Status::Done, aborted.to_owned()));
+        assert_eq!(owner.exec(request_options), (Status::Done, aborted.to_owned()));
         assert_eq!(owner.exec(plain_options()), (Status::Done, "*1|:1|".to_owned()), "nothing was executed before");
     }
 }
@@ -299,7 +300,7 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
         let mut settings = Settings::default();
         settings.cluster.write_acks = 1;
         let mut entry = TestEntryNode::new(settings);
-        entry.node.cluster.awaited.set_possible_replica_count(1);
+        entry.node.cluster.awaited.set_achievable_replica_count(1);
         assert_eq!(entry.run_batch(&["WATCH k"]), None, "its own node watches");
         let exec = entry.start_waiting_batch(&INCR_TRANSACTION);
         assert_eq!(entry.make_progress(exec), None, "there is no replica yet");

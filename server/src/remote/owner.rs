@@ -300,7 +300,7 @@ impl LinkServer {
                     if count == 1 {
                         out.truncate(start);
                         late::append_blocked_state_frames(forward.id, &blocked, out);
-                        self.spawn_reply_when_unblocked(forward.id, &group.manner, blocked);
+                        self.spawn_reply_when_unblocked(forward.id, &group.request_options, blocked);
                         return Ok(());
                     }
                     // Cancel the blocked request: it is invalid, because a blocking request must be alone in its frame.
@@ -342,12 +342,12 @@ impl LinkServer {
     }
 
     /// Spawns a task that replies to frame `id` when its blocked request ends. Such a frame has only that request.
-    fn spawn_reply_when_unblocked(&mut self, id: u64, manner: &RequestOptions, blocked: BlockedHandle) {
+    fn spawn_reply_when_unblocked(&mut self, id: u64, request_options: &RequestOptions, blocked: BlockedHandle) {
         let ended = CancellationToken::new();
         // Register the wait so that it can be cancelled. A read that waits for a load has no client id, and ends soon
         // anyway.
-        if manner.client != 0 {
-            let before = self.waiting.insert(manner.client, (ended.clone().drop_guard(), blocked.client_id()));
+        if request_options.client != 0 {
+            let before = self.waiting.insert(request_options.client, (ended.clone().drop_guard(), blocked.client_id()));
             // Cancel the client's previous wait, unless both waits have the same client id on this node: cancelling by
             // that id would end the new wait. The ids are the same while the client watches keys.
             self.cancel_blocked_client(before.filter(|(_, id)| *id != blocked.client_id()));
@@ -364,12 +364,12 @@ impl LinkServer {
         encoder: &mut ReplyEncoder,
         out: &mut Vec<u8>,
     ) -> io::Result<bool> {
-        let manner = &group.manner;
-        if manner.is_unit && out.len() >= full_at {
+        let request_options = &group.request_options;
+        if request_options.is_unit && out.len() >= full_at {
             return Ok(false);
         }
         let link = self.session.client.id;
-        let user = match manner.user {
+        let user = match request_options.user {
             0 => None,
             id => match worker.runner.settings.users.by_id(id) {
                 Some(user) => Some(user.clone()),
@@ -377,8 +377,8 @@ impl LinkServer {
                 None => return Ok(false),
             },
         };
-        let mut own = (manner.client != 0).then(|| {
-            self.clients.remove(&manner.client).unwrap_or_else(|| {
+        let mut own = (request_options.client != 0).then(|| {
+            self.clients.remove(&request_options.client).unwrap_or_else(|| {
                 let of = &self.session.client;
                 let client = self.node.clients.create_unregistered(of.addr, of.local_addr, of.created_ms);
                 Box::new(Session::new(client, Caller::Node))
@@ -386,21 +386,21 @@ impl LinkServer {
         });
         own.iter_mut().for_each(|own| own.remote.preface.clone_from(&self.session.remote.preface));
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
-        session.adopt_request_options(manner, group.first.origin);
+        session.adopt_request_options(request_options, group.first.origin);
         session.login.user = user;
         // The client's WATCH is unknown here if its link broke or the slot has moved. Then make EXEC abort. A retry of
         // a transaction that has already run still gets its stored reply.
-        let is_unwatched = manner.is_watched && session.watch.is_none();
+        let is_unwatched = request_options.is_watched && session.watch.is_none();
         if is_unwatched {
             session.watch = Some(Watch::broken());
-        } else if manner.is_unit && !manner.is_watched && session.watch.is_some() {
+        } else if request_options.is_unit && !request_options.is_watched && session.watch.is_some() {
             // The client has ended its WATCH earlier in this pipeline. Drop the watch now, or it could abort this
             // transaction: the entry node sends RELEASE only after it has the replies.
             forget_watch(session, &mut self.node.keyspace());
         }
         let writer_id = session.client.id;
-        if manner.is_noloop {
-            self.node.hub.tracking.register_noloop_writer(writer_id, (group.first.origin, manner.client));
+        if request_options.is_noloop {
+            self.node.hub.tracking.register_noloop_writer(writer_id, (group.first.origin, request_options.client));
         }
         let mut served = ForwardedGroupState::new(std::mem::take(&mut worker.ends), group, link, full_at);
         let mut from = 0;
@@ -419,23 +419,23 @@ impl LinkServer {
             }
             BatchEnd::Close => false,
         };
-        if manner.is_noloop && self.blocked.is_none() {
+        if request_options.is_noloop && self.blocked.is_none() {
             self.node.hub.tracking.unregister_noloop_writer(writer_id);
         }
         // Discard a rejected transaction, whose commands are still queued.
         session.transaction = None;
-        if is_unwatched && manner.is_unit {
+        if is_unwatched && request_options.is_unit {
             session.watch = None;
         }
         session.update_is_plain();
         if let Some(own) = own
             && own.watch.is_some()
         {
-            self.clients.insert(manner.client, own);
+            self.clients.insert(request_options.client, own);
         }
         // Convert each unacknowledged write's request index from within this group to within the whole frame.
         for write in &mut worker.runner.tools.scratch.unacked[unacked_before..] {
-            let nth = if group.manner.is_unit { 0 } else { write.nth.unwrap_or(0) };
+            let nth = if group.request_options.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = Some(encoder.reply_count() + nth);
         }
         let is_done = ends.len() == usize::from(group.count);
@@ -527,12 +527,12 @@ mod tests {
     use super::*;
 
     /// Sends one request to a node as another node would. Returns the status and the length of the reply.
-    fn send_forwarded_request(node: &Arc<Node>, manner: RequestOptions, request: &[u8]) -> (Status, usize) {
+    fn send_forwarded_request(node: &Arc<Node>, request_options: RequestOptions, request: &[u8]) -> (Status, usize) {
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let mut serving = LinkServer::new(node, node.clients.create_unregistered(addr, addr, 0));
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 2);
-        encoder.push_request(&mut payload, manner, 3, request);
+        encoder.push_request(&mut payload, request_options, 3, request);
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
         serving.handle_frame(&mut Worker::without_sockets(node), frame, &mut out).unwrap();

@@ -64,12 +64,12 @@ impl Owner {
         write_request(line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(), &mut request);
         let (mut payload, mut out) = (Vec::new(), Vec::new());
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, WRITE_ID_ORIGIN);
-        let manner = RequestOptions {
+        let request_options = RequestOptions {
             is_retry: tried_ms_ago.is_some(),
             age_ms: tried_ms_ago.unwrap_or(0),
             ..RequestOptions::default()
         };
-        encoder.push_request(&mut payload, manner, number, &request);
+        encoder.push_request(&mut payload, request_options, number, &request);
         encoder.finish(&mut payload);
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
         self.serving.handle_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();

@@ -148,14 +148,14 @@ mod tests {
     use super::*;
 
     fn key_count(node: &Node) -> usize {
-        let circumstances = CommandContext::background_at(0);
-        Keyspace::new(&node.store, &node.hub, circumstances).len()
+        let command_context = CommandContext::background_at(0);
+        Keyspace::new(&node.store, &node.hub, command_context).len()
     }
 
     fn node_with_expired_keys(count: u32) -> Arc<Node> {
         let node = Node::new(Settings::default());
-        let circumstances = CommandContext::background_at(0);
-        let mut ks = Keyspace::new(&node.store, &node.hub, circumstances);
+        let command_context = CommandContext::background_at(0);
+        let mut ks = Keyspace::new(&node.store, &node.hub, command_context);
         for index in 0..count {
             let name = index.to_string();
             let key = ks.key(name.as_bytes());

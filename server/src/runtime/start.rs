@@ -186,8 +186,8 @@ impl RunningNode {
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
         // Look for snapshots only after binding. The previous process holds a port until it has saved, so its file is
         // complete now.
-        let remains = LastRunFiles::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
-        let is_loading = remains.is_alone && remains.snapshot.is_some();
+        let last_run_files = LastRunFiles::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
+        let is_loading = last_run_files.is_alone && last_run_files.snapshot.is_some();
         let ports_held_until_saved = sockets.ports_held_until_saved(&settings);
         if settings.is_standalone_redis() {
             // Set a random cluster secret, so that no other node can join. Otherwise any local user could start a node,
@@ -215,7 +215,7 @@ impl RunningNode {
             StartError::Thread(error)
         };
         threads.push(compacting::spawn(&node).map_err(give_up)?);
-        threads.extend(member::start(&node, &workers, bus, seeds, (saved, remains)).map_err(give_up)?);
+        threads.extend(member::start(&node, &workers, bus, seeds, (saved, last_run_files)).map_err(give_up)?);
         node.store.init_slot_states();
         node.memory.record_baseline();
         node.startup_bytes.get_or_init(|| node.memory.used_bytes());

@@ -42,7 +42,7 @@ use self::{
         CoveragePoint::{
             self, Checked, EmptyBeginning, Eviction, Failover, Forgotten, MergedRead, Outdated, TwoOwners,
         },
-        Guarantee::{Linearizable, NoLie, OldKeysStay},
+        Guarantee::{Linearizable, NoOutdatedValue, OldKeysStay},
         World,
     },
 };
@@ -76,7 +76,7 @@ fn single_faults_cause_no_error_and_no_inconsistent_read() {
 
 #[test]
 fn guarantees_hold_under_arbitrary_faults() {
-    run_all(Scenario::Rough, &[Failover, TwoOwners, Checked(NoLie)]);
+    run_all(Scenario::Rough, &[Failover, TwoOwners, Checked(NoOutdatedValue)]);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn replicas_equal_their_owners_after_evictions_and_any_faults() {
 
 #[test]
 fn nodes_become_one_cluster_after_a_restart_of_all() {
-    run_all(Scenario::Blackout, &[Checked(NoLie)]);
+    run_all(Scenario::Blackout, &[Checked(NoOutdatedValue)]);
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn nothing_that_either_side_of_a_partition_deleted_comes_back() {
 
 #[test]
 fn node_that_returns_just_before_a_death_serves_no_old_value() {
-    run_all(Scenario::Returning, &[Failover, EmptyBeginning, Checked(NoLie)]);
+    run_all(Scenario::Returning, &[Failover, EmptyBeginning, Checked(NoOutdatedValue)]);
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn node_that_is_cut_off_again_and_again_revives_no_key() {
 
 #[test]
 fn death_while_three_sides_meet_again_revives_no_key() {
-    run_all(Scenario::Shattered, &[TwoOwners, Outdated, Checked(NoLie)]);
+    run_all(Scenario::Shattered, &[TwoOwners, Outdated, Checked(NoOutdatedValue)]);
 }
 
 #[test]

@@ -119,7 +119,7 @@ impl DbSize {
 impl Keyspace<'_> {
     /// The number of keys in the selected database, including expired ones that are still in memory.
     pub fn len(&mut self) -> usize {
-        self.db_size(self.circumstances.db).keys
+        self.db_size(self.command_context.db).keys
     }
 
     /// Whether the selected database is empty.
@@ -207,7 +207,7 @@ impl Keyspace<'_> {
         self.effects.wakes = wakes;
         self.ready.append(&mut ready);
         if self.interest.is_tracking() {
-            self.observer.on_all_invalidated(self.circumstances.client_id, db);
+            self.observer.on_all_invalidated(self.command_context.client_id, db);
         }
         self.counts.changes += dropped.len as u64;
         dropped.into()
@@ -233,7 +233,7 @@ impl Keyspace<'_> {
         self.notify_watchers_and_waiters([a, b], |shard, db, key| has_unexpired_key(shard, db, key, rules, now_ms));
         self.counts.changes += 1;
         if self.interest.is_tracking() {
-            self.observer.on_all_invalidated(self.circumstances.client_id, None);
+            self.observer.on_all_invalidated(self.command_context.client_id, None);
         }
     }
 
@@ -322,7 +322,7 @@ mod tests {
     }
 
     fn put(ks: &mut Keyspace<'_>, db: usize, name: &str) {
-        ks.circumstances.db = db;
+        ks.command_context.db = db;
         let key = ks.key(name.as_bytes());
         ks.hold_shard(key.shard());
         ks.put_string(&key, name.as_bytes(), Ttl::At(5000));

@@ -87,7 +87,7 @@ impl Sweeper {
             slots.recent.trim(retention);
             slots.trim_changes(limits);
         }
-        if ks.circumstances.role == ExpiryRole::Replica || ks.shard(self.shard).owned_slots().is_empty() {
+        if ks.command_context.role == ExpiryRole::Replica || ks.shard(self.shard).owned_slots().is_empty() {
             return swept;
         }
         for db in 0..ks.shard(self.shard).db_count() {
@@ -100,7 +100,7 @@ impl Sweeper {
                 swept.has_more = true;
                 break;
             }
-            ks.circumstances.db = db;
+            ks.command_context.db = db;
             self.sweep_keys(ks, db, &mut swept);
             self.sweep_fields(ks, db, &mut swept);
             swept.has_more = ks.shard(self.shard).db(db).is_some_and(|db| db.may_have_expired(now_ms));
@@ -282,10 +282,10 @@ mod tests {
         }
         let mut sweeper = Sweeper::default();
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0));
-        ks.circumstances.now_ms = 2000;
+        ks.command_context.now_ms = 2000;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0), "the bounds are exact again");
-        ks.circumstances.now_ms = 2001;
+        ks.command_context.now_ms = 2001;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
         assert!(ks.is_empty());
         let shard = ks.key(b"{tag}").shard();
@@ -297,13 +297,13 @@ mod tests {
         let store = Store::new(3);
         let mut ks = keyspace(&store, 1000);
         (0..3000).for_each(|index| put(&mut ks, &format!("{{tag}}{index}"), 2000));
-        ks.circumstances.now_ms = 2000;
+        ks.command_context.now_ms = 2000;
         let mut sweeper = Sweeper { shard: ks.key(b"{tag}").shard(), ..Sweeper::default() };
         assert!(sweeper.step(&mut ks).has_more);
         (0..50).for_each(|index| put(&mut ks, &format!("{{tag}}late{index}"), 2500));
         sweep_all_shards(&mut sweeper, &mut ks);
         assert_eq!(ks.len(), 50);
-        ks.circumstances.now_ms = 2500;
+        ks.command_context.now_ms = 2500;
         sweep_all_shards(&mut sweeper, &mut ks);
         assert!(ks.is_empty());
     }
@@ -323,10 +323,10 @@ mod tests {
         ks.put_object(&key, hash.into_object(), Ttl::Clear);
         ks.release();
         let mut sweeper = Sweeper::default();
-        ks.circumstances.now_ms = 1500;
+        ks.command_context.now_ms = 1500;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert_eq!(ks.len(), 1);
-        ks.circumstances.now_ms = 1600;
+        ks.command_context.now_ms = 1600;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert!(ks.is_empty());
     }
@@ -336,8 +336,8 @@ mod tests {
         let store = Store::new(3);
         let mut ks = keyspace(&store, 1000);
         put(&mut ks, "a", 1001);
-        ks.circumstances.now_ms = 2000;
-        ks.circumstances.role = ExpiryRole::Replica;
+        ks.command_context.now_ms = 2000;
+        ks.command_context.role = ExpiryRole::Replica;
         sweep_all_shards(&mut Sweeper::default(), &mut ks);
         assert_eq!(ks.len(), 1);
     }

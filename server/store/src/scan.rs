@@ -97,7 +97,7 @@ impl Keyspace<'_> {
         // Limits the number of buckets, so that one call does not read many sparse tables. With few keys one call
         // visits everything.
         let mut budget = ScanBudget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
-        let shards = self.shards_of(self.circumstances.db);
+        let shards = self.shards_of(self.command_context.db);
         at.shard = at.shard.max(shards.start);
         while at.shard < shards.end && budget.entries > 0 && budget.buckets > 0 {
             at = self.scan_chunk(at, ShardSlots::ALL, &mut budget, &mut visit);
@@ -115,7 +115,7 @@ impl Keyspace<'_> {
         wanted: impl Fn(u16) -> bool,
         mut visit: impl FnMut(EntryRef<'_>),
     ) -> u64 {
-        let (db, mut at, mut is_stopped) = (self.circumstances.db, from, false);
+        let (db, mut at, mut is_stopped) = (self.command_context.db, from, false);
         let mut budget = ScanBudget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
         while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 && !is_stopped {
             let (slot, shard) = (at.slot, usize::from(at.slot) % SHARDS);
@@ -148,7 +148,7 @@ impl Keyspace<'_> {
 
     /// Visits every entry of the selected database, except expired ones.
     pub fn for_each_entry(&mut self, mut visit: impl FnMut(EntryRef<'_>)) {
-        for shard in self.shards_of(self.circumstances.db) {
+        for shard in self.shards_of(self.command_context.db) {
             self.visit_entries_of_shard(shard, ShardSlots::ALL, usize::MAX, &mut visit);
         }
     }
@@ -187,7 +187,7 @@ impl Keyspace<'_> {
         // Charge one bucket up front, so that empty shards also use up the budget.
         budget.buckets = budget.buckets.saturating_sub(1);
         let served = self.shard(at.shard).served_slots().intersection(slots);
-        match self.shard(at.shard).db(self.circumstances.db) {
+        match self.shard(at.shard).db(self.command_context.db) {
             Some(db) if db.table.len() > 0 && !served.is_empty() => {
                 for _ in 0..BUCKETS_PER_CHUNK {
                     let Some(position) = next else { break };
@@ -222,7 +222,7 @@ impl Keyspace<'_> {
 
     /// Deletes expired keys. Their shard must be locked.
     fn expire_keys(&mut self, due: &[Box<[u8]>]) {
-        if self.circumstances.role == ExpiryRole::Owner {
+        if self.command_context.role == ExpiryRole::Owner {
             for bytes in due {
                 let key = self.key(bytes);
                 if self.may_expire(&key) {
@@ -237,7 +237,7 @@ impl Keyspace<'_> {
         /// After this many tries the keyspace is scanned instead, because it is nearly empty, or nearly all keys have
         /// expired.
         const RANDOM_PICKS_MAX: usize = 64;
-        let shards = self.shards_of(self.circumstances.db);
+        let shards = self.shards_of(self.command_context.db);
         for _ in 0..RANDOM_PICKS_MAX {
             if let Some(key) = self.random_key_in_shard(rng.usize(shards.clone()), rng.u64(..)) {
                 return Some(key);
@@ -265,7 +265,7 @@ impl Keyspace<'_> {
             self.hold_shard(shard);
         }
         let served = self.shard(shard).served_slots();
-        let drawn = self.shard(shard).db(self.circumstances.db).and_then(|db| {
+        let drawn = self.shard(shard).db(self.command_context.db).and_then(|db| {
             let entry = db.table.entry(db.table.random_location(random)?);
             if !served.has_key(db.database, entry.key()) {
                 return None;
@@ -387,9 +387,9 @@ mod tests {
         let store = Store::new(7);
         let mut ks = keyspace(&store);
         put(&mut ks, "stays", Ttl::At(1001));
-        ks.circumstances.now_ms = 10;
+        ks.command_context.now_ms = 10;
         put(&mut ks, "goes", Ttl::At(1000));
-        ks.circumstances.now_ms = 1000;
+        ks.command_context.now_ms = 1000;
         let mut seen = Vec::new();
         ks.for_each_entry(|entry| seen.push(entry.key().to_vec()));
         assert_eq!((seen, ks.len()), (vec![b"stays".to_vec()], 1));
@@ -401,10 +401,10 @@ mod tests {
         let mut ks = keyspace(&store);
         let mut rng = fastrand::Rng::with_seed(1);
         assert_eq!(ks.random_key(&mut rng), None);
-        ks.circumstances.now_ms = 10;
+        ks.command_context.now_ms = 10;
         (0..500).for_each(|index| put(&mut ks, &key_name(index), Ttl::At(1000)));
         put(&mut ks, "one", Ttl::Clear);
-        ks.circumstances.now_ms = 1000;
+        ks.command_context.now_ms = 1000;
         assert_eq!(ks.random_key(&mut rng), Some(b"one".to_vec()));
     }
 

@@ -74,7 +74,7 @@ impl SlotMask {
 impl Keyspace<'_> {
     /// The number of keys of the selected database in these slots, including expired ones that are still in memory.
     pub fn len_in_slots(&mut self, slots: &mut SlotMask) -> usize {
-        let (db, mut len) = (self.circumstances.db, 0);
+        let (db, mut len) = (self.command_context.db, 0);
         self.for_each_shard(|index, shard| {
             let slots = slots.keep_owned(index, shard);
             len += shard.db(db).map_or(0, |db| db.len_in_slots(slots));
@@ -95,7 +95,7 @@ impl Keyspace<'_> {
     /// The number of keys of the selected database in a slot, including expired ones that are still in memory. 0 if
     /// this node does not serve the slot.
     pub fn count_keys_in_slot(&mut self, slot: u16) -> usize {
-        let db = self.circumstances.db;
+        let db = self.command_context.db;
         self.with_shard(usize::from(slot) % SHARDS, |shard| {
             let served = shard.served_slots().intersection(ShardSlots::single(slot));
             shard.db(db).map_or(0, |db| db.len_in_slots(served))
@@ -106,11 +106,11 @@ impl Keyspace<'_> {
     /// this node may be a replica.
     pub fn keys_in_slot(&mut self, slot: u16, count_max: usize) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
-        let role = std::mem::replace(&mut self.circumstances.role, ExpiryRole::Replica);
+        let role = std::mem::replace(&mut self.command_context.role, ExpiryRole::Replica);
         self.visit_entries_of_shard(usize::from(slot) % SHARDS, ShardSlots::single(slot), count_max, |entry| {
             keys.push(entry.key().into());
         });
-        self.circumstances.role = role;
+        self.command_context.role = role;
         keys.truncate(count_max);
         keys
     }

@@ -151,7 +151,7 @@ fn node_that_lost_its_only_peer_refuses_writes_at_once() {
     // Wait until the dead replica is removed from the slot. Before that, a write would still wait for it.
     formed.wait_until("the death is known", |formed| {
         let node = formed.nodes[0].node();
-        node.cluster.awaited.possible_replica_count() == 0
+        node.cluster.awaited.achievable_replica_count() == 0
             && node.store.with_slot_control(slot, |control| control.required_ack_positions().is_empty())
     });
     assert!(client.query_line(&format!("SET {key} 2")).starts_with("-NOREPLICAS "));

@@ -82,7 +82,7 @@ mod flag {
 pub struct ForwardEncoder {
     /// Where the header of the open group begins.
     group_at: Option<usize>,
-    manner: RequestOptions,
+    request_options: RequestOptions,
     /// The `WriteId::number` that the next request needs to join the open group: a group's numbers are consecutive.
     next_number: u64,
     count: u16,
@@ -93,19 +93,19 @@ impl ForwardEncoder {
     pub fn begin(buf: &mut Vec<u8>, id: u64, origin: u64) -> Self {
         buf.extend_from_slice(&id.to_le_bytes());
         buf.extend_from_slice(&origin.to_le_bytes());
-        Self { group_at: None, manner: RequestOptions::default(), next_number: 0, count: 0 }
+        Self { group_at: None, request_options: RequestOptions::default(), next_number: 0, count: 0 }
     }
 
     /// Appends a request, or all requests of one transaction. `number` is the request's `WriteId::number`.
-    pub fn push_request(&mut self, buf: &mut Vec<u8>, manner: RequestOptions, number: u64, request: &[u8]) {
+    pub fn push_request(&mut self, buf: &mut Vec<u8>, request_options: RequestOptions, number: u64, request: &[u8]) {
         let fits = self.group_at.is_some()
-            && !manner.is_unit
-            && self.manner == manner
+            && !request_options.is_unit
+            && self.request_options == request_options
             && self.next_number == number
             && usize::from(self.count) < GROUP_LEN_MAX;
         if !fits {
             self.close_group(buf);
-            self.open_group(buf, manner, number);
+            self.open_group(buf, request_options, number);
         }
         self.count += 1;
         self.next_number = number + 1;
@@ -117,31 +117,35 @@ impl ForwardEncoder {
         self.close_group(buf);
     }
 
-    fn open_group(&mut self, buf: &mut Vec<u8>, manner: RequestOptions, number: u64) {
+    fn open_group(&mut self, buf: &mut Vec<u8>, request_options: RequestOptions, number: u64) {
         self.group_at = Some(buf.len());
-        (self.manner, self.count) = (manner, 0);
-        let has_reader = manner.client == 0 && manner.reader != 0;
-        let client = if has_reader { manner.reader << 2 | manner.patience as u64 } else { manner.client };
+        (self.request_options, self.count) = (request_options, 0);
+        let has_reader = request_options.client == 0 && request_options.reader != 0;
+        let client = if has_reader {
+            request_options.reader << 2 | request_options.patience as u64
+        } else {
+            request_options.client
+        };
         let flags = [
-            (manner.is_resp3, flag::RESP3),
-            (manner.no_touch, flag::NO_TOUCH),
-            (manner.is_retry, flag::RETRY),
-            (manner.is_unit, flag::UNIT),
-            (manner.is_watched, flag::WATCHED),
-            (manner.reads_replica, flag::READS_REPLICA),
-            (manner.is_noloop, flag::NOLOOP),
+            (request_options.is_resp3, flag::RESP3),
+            (request_options.no_touch, flag::NO_TOUCH),
+            (request_options.is_retry, flag::RETRY),
+            (request_options.is_unit, flag::UNIT),
+            (request_options.is_watched, flag::WATCHED),
+            (request_options.reads_replica, flag::READS_REPLICA),
+            (request_options.is_noloop, flag::NOLOOP),
             (has_reader, flag::READER),
         ];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
-        let has_user = if manner.user == 0 { 0 } else { flag::USER };
-        let is_tracked = if manner.is_tracked { flag::TRACKED } else { 0 };
-        buf.extend_from_slice(&[manner.db | has_user | is_tracked, flags, 0, 0]);
-        buf.extend_from_slice(&manner.age_ms.to_le_bytes());
+        let has_user = if request_options.user == 0 { 0 } else { flag::USER };
+        let is_tracked = if request_options.is_tracked { flag::TRACKED } else { 0 };
+        buf.extend_from_slice(&[request_options.db | has_user | is_tracked, flags, 0, 0]);
+        buf.extend_from_slice(&request_options.age_ms.to_le_bytes());
         buf.extend_from_slice(&client.to_le_bytes());
         buf.extend_from_slice(&number.to_le_bytes());
         buf.extend_from_slice(&[0; 4]);
-        if manner.user != 0 {
-            buf.extend_from_slice(&manner.user.to_le_bytes());
+        if request_options.user != 0 {
+            buf.extend_from_slice(&request_options.user.to_le_bytes());
         }
     }
 
@@ -167,7 +171,7 @@ pub struct ForwardFrame<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestGroup<'a> {
     /// How the requests are executed.
-    pub manner: RequestOptions,
+    pub request_options: RequestOptions,
     /// The number of replies: one per request, or one for a transaction.
     pub count: u16,
     /// The id of the first request. The others have consecutive ids.
@@ -219,7 +223,7 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<RequestGroup<'
     let mut body = Reader(reader.take(len)?);
     let user = if db & flag::USER != 0 { body.u64()? } else { 0 };
     let has_reader = flags & flag::READER != 0;
-    let manner = RequestOptions {
+    let request_options = RequestOptions {
         db: db & !(flag::USER | flag::TRACKED),
         is_resp3: flags & flag::RESP3 != 0,
         no_touch: flags & flag::NO_TOUCH != 0,
@@ -239,5 +243,5 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<RequestGroup<'
         },
         user,
     };
-    Ok(RequestGroup { manner, count, first: WriteId { origin, number }, requests: body.0 })
+    Ok(RequestGroup { request_options, count, first: WriteId { origin, number }, requests: body.0 })
 }

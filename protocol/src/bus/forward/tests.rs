@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn requests_with_equal_manner_and_consecutive_numbers_share_a_group() {
+fn requests_with_equal_options_and_consecutive_numbers_share_a_group() {
     let mut buf = Vec::new();
     let plain = RequestOptions::default();
     let other = RequestOptions { db: 3, is_resp3: true, client: 9, user: 5, ..plain };
@@ -18,7 +18,7 @@ fn requests_with_equal_manner_and_consecutive_numbers_share_a_group() {
     let groups: Vec<_> = forward.groups().map(Result::unwrap).collect();
     let seen: Vec<_> = groups.iter().map(|group| (group.count, group.first.number, group.requests)).collect();
     assert_eq!(seen, [(2, 1, &b"abc"[..]), (1, 4, b"d"), (1, 5, b"e")]);
-    assert_eq!(groups[2].manner, other);
+    assert_eq!(groups[2].request_options, other);
 }
 
 #[test]
@@ -26,12 +26,15 @@ fn reader_needs_no_state_at_the_peer() {
     for (reader, patience) in
         [(5, LoadWaitMode::Blocks), (5, LoadWaitMode::Retries), (5, LoadWaitMode::None), (0, LoadWaitMode::None)]
     {
-        let manner = RequestOptions { reader, patience, is_resp3: true, ..RequestOptions::default() };
+        let request_options = RequestOptions { reader, patience, is_resp3: true, ..RequestOptions::default() };
         let mut buf = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
-        encoder.push_request(&mut buf, manner, 1, b"a");
+        encoder.push_request(&mut buf, request_options, 1, b"a");
         encoder.finish(&mut buf);
-        assert_eq!(ForwardFrame::decode(&buf).unwrap().groups().next().unwrap().unwrap().manner, manner);
+        assert_eq!(
+            ForwardFrame::decode(&buf).unwrap().groups().next().unwrap().unwrap().request_options,
+            request_options
+        );
     }
 }
 

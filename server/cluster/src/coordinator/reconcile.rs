@@ -33,16 +33,16 @@ pub(super) struct ReconcileState {
     todo: SlotSet,
     cursor: u16,
     /// How many replicas are being made on each node.
-    fills_per_peer: BTreeMap<Identity, usize>,
+    copies_per_peer: BTreeMap<Identity, usize>,
     /// Nodes that get no new replicas or handoffs until the given time: a replica on them has just failed, or they have
     /// just handed this node a slot that would otherwise go straight back.
     paused_until_ms: BTreeMap<Identity, u64>,
     /// The number of handoffs begun in this tick. The limit is per tick, because a limit on concurrent handoffs would
     /// make their rate depend on the round-trip time.
     handoffs_begun: usize,
-    /// How many handoffs may begin per tick. Recomputed at `handoffs_due_ms`.
+    /// How many handoffs may begin per tick. Recomputed at `handoff_budget_due_ms`.
     handoffs_max: usize,
-    handoffs_due_ms: u64,
+    handoff_budget_due_ms: u64,
     /// Living members that this node cannot reach although others can.
     unreachable: BTreeSet<Identity>,
     /// When survivors without a quorum start to make replicas, unless the members change before.
@@ -63,7 +63,7 @@ impl ReconcileState {
 
     /// How many replicas are being made.
     pub(super) fn copies_in_progress(&self) -> usize {
-        self.fills_per_peer.values().sum()
+        self.copies_per_peer.values().sum()
     }
 
     pub(super) fn pause(&mut self, peer: Identity, until_ms: u64) {
@@ -75,11 +75,11 @@ impl ReconcileState {
     }
 
     /// Updates the count of running copies per node, when one slot's copy targets change from `before` to `after`.
-    pub(super) fn update_fills_per_peer(&mut self, before: &[Identity], after: &[Identity]) {
-        after.iter().for_each(|to| *self.fills_per_peer.entry(*to).or_default() += 1);
+    pub(super) fn update_copies_per_peer(&mut self, before: &[Identity], after: &[Identity]) {
+        after.iter().for_each(|to| *self.copies_per_peer.entry(*to).or_default() += 1);
         for to in before {
-            if self.fills_per_peer.get_mut(to).is_some_and(|count| std::mem::replace(count, *count - 1) == 1) {
-                self.fills_per_peer.remove(to);
+            if self.copies_per_peer.get_mut(to).is_some_and(|count| std::mem::replace(count, *count - 1) == 1) {
+                self.copies_per_peer.remove(to);
             }
         }
     }
@@ -101,9 +101,9 @@ impl Coordinator {
         if self.reconcile.todo.is_empty() || (self.awaits_placement(io.now_ms) && !self.is_leaving) {
             return;
         }
-        if io.now_ms >= self.reconcile.handoffs_due_ms {
+        if io.now_ms >= self.reconcile.handoff_budget_due_ms {
             self.reconcile.handoffs_max = self.handoff_budget_per_tick();
-            self.reconcile.handoffs_due_ms = io.now_ms + HANDOFF_BUDGET_INTERVAL_MS;
+            self.reconcile.handoff_budget_due_ms = io.now_ms + HANDOFF_BUDGET_INTERVAL_MS;
         }
         let slots = self.reconcile.todo.list_wrapping_from(self.reconcile.cursor, self.settings.steps_per_tick_max);
         for slot in slots {
@@ -160,7 +160,7 @@ impl Coordinator {
 
     /// Whether another replica can be started on the node now.
     fn can_start_copy_to(&self, now_ms: u64, slot: u16, to: &Identity) -> bool {
-        let under_way = self.reconcile.fills_per_peer.get(to).copied().unwrap_or_default();
+        let under_way = self.reconcile.copies_per_peer.get(to).copied().unwrap_or_default();
         let shares_a_copy = || self.slots_of_shard(slot).any(|other| self.slots.get(other).copy_targets().contains(to));
         (under_way < self.settings.copying_per_peer_max || shares_a_copy()) && !self.reconcile.is_paused(to, now_ms)
     }

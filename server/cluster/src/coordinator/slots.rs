@@ -110,7 +110,7 @@ impl Coordinator {
         let (was_filling, was_settled) = (state.copy_targets().to_vec(), state.is_settled(&before));
         let outputs = step(&mut state, &mut row, input, &context);
         self.slots.unproven += usize::from(state.is_unproven_after_freeze());
-        self.reconcile.update_fills_per_peer(&was_filling, state.copy_targets());
+        self.reconcile.update_copies_per_peer(&was_filling, state.copy_targets());
         // Queue the slot for rebalancing if it resumed serving, a copy ended, or its claim was confirmed. These events
         // need not change the row, so comparing the rows is not enough.
         let is_freer =

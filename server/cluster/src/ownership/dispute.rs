@@ -137,7 +137,7 @@ impl Step<'_> {
     }
 
     pub(super) fn on_admitted(&mut self, row: Row) {
-        self.is_admitted = !self.slot.was_open_at_freeze;
+        self.is_admitted = !self.slot.was_waiting_at_freeze;
         match self.rival().is_some() && supersedes(&row, self.row) {
             true => self.concede_to_rival(row),
             false => self.on_row(row.owner, row),

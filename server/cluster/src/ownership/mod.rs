@@ -129,9 +129,9 @@ pub struct Report {
     pub is_orphan: bool,
     /// The row's learners (nodes with data that is not in sync) that the sender considers alive.
     pub live_learners: Vec<Identity>,
-    /// The sender's change list. Set if the sender has diverged or fallen behind, and asks the receiver to catch it up.
-    /// Also set to resend a list that went to an earlier owner, because that owner may have died without replicating
-    /// the changes.
+    /// The keys that the sender has changed lately. Set in two cases. If the sender's data differs from the owner's,
+    /// the list asks the owner to bring that data up to date. If an earlier owner got this list, the list is sent
+    /// again, because that owner may have died before it replicated the changes.
     pub changes: Option<Arc<ChangeList>>,
 }
 
@@ -220,7 +220,7 @@ pub struct Slot {
     lacks_proof: bool,
     /// Whether the slot was waiting for another node when this node froze. If so, `Event::Admitted` may be from before
     /// the freeze, and does not show that the data is current.
-    was_open_at_freeze: bool,
+    was_waiting_at_freeze: bool,
     /// Whether this replica has seen, after a freeze, another node's claim that outranks its owner's. Its data may be
     /// stale.
     has_seen_rival: bool,
@@ -396,7 +396,7 @@ impl Step<'_> {
             Input::Event(_) => {}
             Input::Timer(0) => self.ask_owner_about_stray_copy(),
             Input::Thaw => {
-                (self.slot.lacks_proof, self.slot.was_open_at_freeze) = (true, self.slot.awaits_other_nodes())
+                (self.slot.lacks_proof, self.slot.was_waiting_at_freeze) = (true, self.slot.awaits_other_nodes())
             }
             Input::Members => self.on_members_changed(),
             Input::Timer(elapsed_ms) => {
@@ -425,7 +425,7 @@ impl Step<'_> {
             self.data != Some(Data::Nothing) && !matches!(self.freshness_verdict(), Verdict::Serve(_));
         self.drop_sent_changes_if_safe();
         self.slot.has_seen_rival &= self.slot.lacks_proof;
-        self.slot.was_open_at_freeze &= self.slot.lacks_proof;
+        self.slot.was_waiting_at_freeze &= self.slot.lacks_proof;
         match if self.slot.is_owner() { self.nodes_awaited_as_owner() } else { self.nodes_awaited_as_follower() } {
             None => self.restart_wait(),
             Some(_) if self.slot.has_timer => {}

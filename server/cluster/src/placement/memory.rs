@@ -118,10 +118,10 @@ fn whole_databases_largest_first(members: &[&MemberInfo]) -> Vec<(u16, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{member::Capacity, simulation::info};
+    use crate::{member::MemberMemory, simulation::info};
 
     fn member(id: u128, bytes: u64, whole_databases: &[(u16, u64)]) -> MemberInfo {
-        let capacity = Capacity { bytes, sets_weight: true, whole_databases: whole_databases.to_vec() };
+        let capacity = MemberMemory { bytes, sets_weight: true, whole_databases: whole_databases.to_vec() };
         MemberInfo { capacity, ..info(id, 1) }
     }
 

@@ -79,7 +79,9 @@ impl Executor<'_, '_> {
             _ => split_of(spec, args).map(ExecutionTarget::Split),
         };
         match place {
-            Some(place) if self.terms.is_clustered && awaited.possible_replica_count() >= wanted => Ok(Some(place)),
+            Some(place) if self.conditions.is_clustered && awaited.achievable_replica_count() >= wanted => {
+                Ok(Some(place))
+            }
             _ => Err(too_few_replicas_error(fewest, wanted)),
         }
     }
@@ -101,7 +103,7 @@ impl Executor<'_, '_> {
             true => Ok(None),
             // Defer the flush until the replicas exist. The entry node has sent the flush to every owner, and will send
             // it to this node again.
-            false if self.terms.caller.is_node() && awaited.possible_replica_count() >= wanted => {
+            false if self.conditions.caller.is_node() && awaited.achievable_replica_count() >= wanted => {
                 Ok(Some(ExecutionTarget::Here))
             }
             false => Err(too_few_replicas_error(fewest, wanted)),
@@ -133,7 +135,7 @@ impl Executor<'_, '_> {
     /// must wait for a replica, or a failover could revive the old value. Always `false` on a single node.
     #[inline]
     pub(super) fn take_shield_invalidation(&mut self, out: &mut Vec<u8>) -> bool {
-        if !self.ks.take_invalidation_flag() || !self.terms.is_clustered {
+        if !self.ks.take_invalidation_flag() || !self.conditions.is_clustered {
             return false;
         }
         // Copy the long strings that the replies only refer to into `out`, because only `out` is kept while the replies
@@ -204,7 +206,7 @@ impl Executor<'_, '_> {
         // With shield rules, wait for a replica even with `write-acks 0`: the first attempt may have changed a shielded
         // key.
         let may_invalidate = self.ks.is_shielding();
-        if self.terms.guards_writes || may_invalidate {
+        if self.conditions.guards_writes || may_invalidate {
             self.hold_reply_for_acks(from..out.len(), may_invalidate);
         }
     }

@@ -137,7 +137,7 @@ pub struct Batch {
     /// place.
     pub long: Option<LongArg>,
     /// The offset in the input buffer from which all requests are read commands. `None`: not determined yet.
-    reads_from: Option<usize>,
+    trailing_reads_offset: Option<usize>,
 }
 
 impl Batch {
@@ -168,12 +168,15 @@ impl Batch {
         out: &mut Vec<u8>,
         mode: &mut BatchMode<'_>,
     ) -> BatchEnd {
-        self.reads_from = None;
+        self.trailing_reads_offset = None;
         loop {
             executor.ks.select_db(session.db);
             let stop = self.parse(executor, parser, buf, *from);
-            if executor.ks.is_shielding() && !executor.terms.caller.is_node() && self.reads_from.is_none() {
-                self.reads_from = self.find_start_of_trailing_reads(buf, *from, stop.is_none());
+            if executor.ks.is_shielding()
+                && !executor.conditions.caller.is_node()
+                && self.trailing_reads_offset.is_none()
+            {
+                self.trailing_reads_offset = self.find_start_of_trailing_reads(buf, *from, stop.is_none());
             }
             self.prefetch_entries(executor);
             if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
@@ -181,7 +184,7 @@ impl Batch {
             }
             match stop {
                 None if *from < buf.len()
-                    && !executor.terms.caller.is_node()
+                    && !executor.conditions.caller.is_node()
                     && clock::unix_ms() > executor.ks.now_ms() + YIELD_AFTER_MS =>
                 {
                     return BatchEnd::Before(DelayReason::Turn);
@@ -224,29 +227,31 @@ impl Batch {
     fn find_start_of_trailing_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
-        let mut reads_from = other.map_or(from, |other| other.end as usize);
+        let mut trailing_reads_offset = other.map_or(from, |other| other.end as usize);
         if is_full {
             let (mut parser, mut args) = (RequestParser::new(RequestLimits::default()), Vec::new());
             while let Ok(ParseStep::Request { end, .. }) = parser.next(buf, at, &mut args) {
                 let name = (!args.is_empty()).then(|| Args::new(buf, &args).get(0));
                 if !name.and_then(rondache_protocol::command::lookup).is_some_and(is_read) {
-                    reads_from = end;
+                    trailing_reads_offset = end;
                 }
                 at = end;
                 args.clear();
             }
         }
-        Some(if at == buf.len() { reads_from } else { buf.len() })
+        Some(if at == buf.len() { trailing_reads_offset } else { buf.len() })
     }
 
     /// Decides how the request at offset `begin` may wait while another client loads its key from the origin: by
     /// blocking, by retries, or not at all.
     fn load_wait_mode(&self, request: &ParsedRequest, begin: usize, buf_len: usize) -> LoadWaitMode {
-        let Some(reads_from) = self.reads_from.filter(|reads_from| begin >= *reads_from) else {
+        let Some(trailing_reads_offset) =
+            self.trailing_reads_offset.filter(|trailing_reads_offset| begin >= *trailing_reads_offset)
+        else {
             return LoadWaitMode::None;
         };
         let blocks = |command: &Command| command.spec.single_key && command.spec.flags.contains(Flags::READONLY);
-        let is_alone = begin == reads_from && request.end as usize == buf_len;
+        let is_alone = begin == trailing_reads_offset && request.end as usize == buf_len;
         if is_alone && registry::by_index(request.command).is_some_and(blocks) {
             LoadWaitMode::Blocks
         } else {
@@ -396,15 +401,15 @@ fn run_one(
     {
         return Some(BatchEnd::Before(DelayReason::Replies));
     }
-    let mut circumstances = executor.context_of(session);
+    let mut command_context = executor.context_of(session);
     if let BatchMode::Serve(served) = mode {
-        (circumstances.write_id, circumstances.reader) = (Some(served.write_id()), served.reader);
+        (command_context.write_id, command_context.reader) = (Some(served.write_id()), served.reader);
         executor.served =
             Some(ForwardedRequestInfo { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
     } else if executor.ks.is_shielding() {
-        circumstances.reader = session.shield_reader(patience, circumstances.now_ms);
+        command_context.reader = session.shield_reader(patience, command_context.now_ms);
     }
-    executor.ks.begin_command(circumstances);
+    executor.ks.begin_command(command_context);
     match (executor.run(session, planned, out), mode) {
         (Outcome::Blocked(blocked), _) => return Some(BatchEnd::Blocked(blocked)),
         (Outcome::Paused, _) => return Some(BatchEnd::Before(DelayReason::Pause)),
@@ -424,9 +429,9 @@ fn run_one(
         }
         (Outcome::Pending, _) => {
             if planned.index.is_some_and(is_read) {
-                session.read_wait.since_ms.get_or_insert(circumstances.now_ms);
+                session.read_wait.since_ms.get_or_insert(command_context.now_ms);
             }
-            return Some(BatchEnd::Before(DelayReason::Pending(retry_backoff(circumstances.reader.waited_ms))));
+            return Some(BatchEnd::Before(DelayReason::Pending(retry_backoff(command_context.reader.waited_ms))));
         }
         (Outcome::Remote(detour), BatchMode::Collect(remote)) => {
             // Copy referenced long strings into `out`, because remote replies are later inserted by their offsets in
@@ -586,15 +591,15 @@ impl Runner {
         };
         let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now_ms), options);
         let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
-        let terms = &mut executor.terms;
-        (terms.caller, terms.is_clustered) = (caller, mode.is_clustered());
-        terms.guards_writes = super::acks::must_guard_writes(node, settings);
-        terms.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
+        let conditions = &mut executor.conditions;
+        (conditions.caller, conditions.is_clustered) = (caller, mode.is_clustered());
+        conditions.guards_writes = super::acks::must_guard_writes(node, settings);
+        conditions.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
         if node.pause.delays_writes(now_ms) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
-            (terms.role, terms.began_paused) = (ExpiryRole::Replica, true);
+            (conditions.role, conditions.began_paused) = (ExpiryRole::Replica, true);
         }
-        executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !terms.guards_writes);
+        executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !conditions.guards_writes);
         let (batch, replies_from) = (&mut self.batch, out.len());
         // A bug in a command must affect only its own client.
         let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));

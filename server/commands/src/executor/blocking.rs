@@ -45,7 +45,7 @@ pub(super) fn block_on_keys(
     command: u16,
     spec: BlockSpec,
 ) -> BlockedHandle {
-    let client = match executor.terms.caller == Caller::Link {
+    let client = match executor.conditions.caller == Caller::Link {
         // Many remote clients share one link. Give this one its own client entry, so that its wait can be ended
         // individually.
         true => executor.node.clients.for_remote_reader(executor.ks.command_context().reader.id, &session.client),
@@ -53,7 +53,7 @@ pub(super) fn block_on_keys(
     };
     let is_tracked = session.pushes.tracking.as_ref().is_some_and(|state| state.records_reads());
     let waiting = BlockedCommand {
-        circumstances: CommandContext { client_id: client.id, ..*executor.ks.command_context() },
+        command_context: CommandContext { client_id: client.id, ..*executor.ks.command_context() },
         client,
         turn: executor.node.blocked.assign_queue_position(session.previous_queue_position()),
         resp: session.resp,
@@ -86,8 +86,8 @@ pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace
     let mut executor = Executor::new(node, &settings, ks, &mut tools);
     // Enable the ownership and replica checks: an unblocked command may write, if its key has been created again
     // meanwhile.
-    executor.terms.is_clustered = node.cluster.routing.is_clustered();
-    executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
+    executor.conditions.is_clustered = node.cluster.routing.is_clustered();
+    executor.conditions.guards_writes = super::acks::must_guard_writes(node, &settings);
     serve_clients_of_ready_keys(&mut executor);
 }
 
@@ -149,16 +149,16 @@ fn retry_blocked_command(executor: &mut Executor<'_, '_>, waiting: &BlockedComma
     let Some(command) = registry::by_index(waiting.command) else { return RetryOutcome::StillBlocked };
     let args = waiting.args.as_args();
     let mut shards = Vec::new();
-    let db = executor.node.store.database(waiting.circumstances.db);
+    let db = executor.node.store.database(waiting.command_context.db);
     rondache_request::keys::add_shards(db, command.spec, &args, &mut shards);
     executor.ks.hold_shards(&mut shards);
     executor.ks.begin_command(CommandContext {
         now_ms: executor.ks.now_ms(),
-        role: executor.terms.role,
-        ..waiting.circumstances
+        role: executor.conditions.role,
+        ..waiting.command_context
     });
     // The slot may have moved to another owner since the change.
-    let is_here = !executor.terms.is_clustered || waiting.are_keys_local(executor.node);
+    let is_here = !executor.conditions.is_clustered || waiting.are_keys_local(executor.node);
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
         _ if !is_here || waiting.is_replaced.load(Relaxed) => RetryOutcome::StillBlocked,
         _ if waiting.wakes_on_delete => rerun_handler(executor, waiting, command, &args),
@@ -191,7 +191,7 @@ fn rerun_handler(
 ) -> RetryOutcome {
     let mut session = Session::new(waiting.client.clone(), Caller::Node);
     (session.db, session.resp, session.pushes.tracked_by) =
-        (waiting.circumstances.db, waiting.resp, waiting.tracked_by);
+        (waiting.command_context.db, waiting.resp, waiting.tracked_by);
     session.update_is_plain();
     let (mut reply, messages_before) = (Vec::new(), waiting.client.mailbox.received_count());
     executor.ks.clear_written_slots();
@@ -210,7 +210,7 @@ fn rerun_handler(
             // not.
             let own = executor.scratch.unacked.len();
             let written = executor.ks.written_slots().to_vec();
-            if executor.terms.guards_writes {
+            if executor.conditions.guards_writes {
                 executor.hold_reply_for_acks(0..reply.len(), false);
             }
             RetryOutcome::Answered(BlockedReply {

@@ -60,7 +60,7 @@ impl Executor<'_, '_> {
             return Err(refusal);
         }
         // Only a single node replies `LOADING`. In a cluster, requests wait until their slot is loaded.
-        let is_loading = self.node.snapshots.is_loading() && !self.terms.is_clustered;
+        let is_loading = self.node.snapshots.is_loading() && !self.conditions.is_clustered;
         if is_loading && !named_subcommand(spec, args).flags.contains(Flags::LOADING) {
             return Err(CommandError::coded("LOADING Redis is loading the dataset in memory"));
         }
@@ -146,7 +146,7 @@ impl Executor<'_, '_> {
                 .check_allowed_in_cluster_transaction(db, spec, args)
                 .inspect_err(|_| self.record_cluster_obstacle(session, spec, args));
             let checked = queued.and_then(|()| self.check_session_change(session, db, spec, args));
-            if self.terms.is_clustered {
+            if self.conditions.is_clustered {
                 checked?;
             }
         }
@@ -203,7 +203,8 @@ impl Executor<'_, '_> {
         let queued =
             || session.transaction.iter().flat_map(|open| open.specs()).any(|(spec, args)| may_write(spec, &args));
         let writes = || may_write(spec, args) || spec.connection == ConnectionEffect::Executes && queued();
-        self.terms.began_paused && writes() || pause.may_be_active() && pause.delays_command(writes(), self.ks.now_ms())
+        self.conditions.began_paused && writes()
+            || pause.may_be_active() && pause.delays_command(writes(), self.ks.now_ms())
     }
 
     /// Refuses a command of a client that must log in first.
@@ -242,7 +243,7 @@ impl Executor<'_, '_> {
             let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
             return Err(self.node.deny(&session.client, user, &call, denial, context));
         }
-        Ok(call.spec().flags.contains(Flags::AUDITED) && !self.terms.caller.is_node())
+        Ok(call.spec().flags.contains(Flags::AUDITED) && !self.conditions.caller.is_node())
     }
 
     /// Adds an administrative command to the audit log, after it has run or was sent to other nodes.

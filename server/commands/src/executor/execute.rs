@@ -98,7 +98,7 @@ pub struct Executor<'e, 's> {
     /// Long strings that the replies refer to instead of copying them. `None`: they must be copied into the reply
     /// buffer.
     pub(crate) long: Option<&'e mut LongReplies>,
-    pub(crate) terms: BatchConditions,
+    pub(crate) conditions: BatchConditions,
     /// Set if the running command is another node's request.
     pub(crate) served: Option<ForwardedRequestInfo>,
 }
@@ -132,7 +132,7 @@ pub(crate) struct ForwardedRequestInfo {
     pub(crate) retry: Option<u32>,
 }
 
-/// The buffers of a thread's batches, and what a batch leaves in them for its caller.
+/// A thread's reusable buffers for batches. The public fields are results of the last batch, which the caller must handle.
 #[derive(Default)]
 pub struct Scratch {
     pub(super) rng: fastrand::Rng,
@@ -175,7 +175,7 @@ impl<'e, 's> Executor<'e, 's> {
         tools: &'e mut ThreadResources,
     ) -> Self {
         let logged_bytes_min = settings.request_log.effective_threshold().min(settings.reply_log.effective_threshold());
-        let terms = BatchConditions {
+        let conditions = BatchConditions {
             caller: Caller::Replication,
             is_clustered: false,
             guards_writes: false,
@@ -186,7 +186,7 @@ impl<'e, 's> Executor<'e, 's> {
         };
         let ThreadResources { stats, shared_runs, scratch } = tools;
         let timer = BatchTimer::start(settings, shared_runs);
-        Self { node, settings, ks, stats, timer, scratch, long: None, terms, served: None }
+        Self { node, settings, ks, stats, timer, scratch, long: None, conditions, served: None }
     }
 
     /// The keyspace context (database, client, time) for a session's next command.
@@ -197,7 +197,7 @@ impl<'e, 's> Executor<'e, 's> {
             db,
             client_id,
             touch,
-            role: self.terms.role,
+            role: self.conditions.role,
             ..CommandContext::background_at(self.ks.now_ms())
         }
     }
@@ -253,7 +253,7 @@ impl<'e, 's> Executor<'e, 's> {
                 Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }
-        if !session.is_plain || self.terms.began_paused || self.node.needs_command_checks() {
+        if !session.is_plain || self.conditions.began_paused || self.node.needs_command_checks() {
             match self.intercept_by_session_state(session, command, index, args, out) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => return outcome,
@@ -319,13 +319,15 @@ impl<'e, 's> Executor<'e, 's> {
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
         let is_redirected = session.is_redirected(&self.node.store);
-        let reads_replica =
-            self.terms.reads_replicas && is_servable_by_replica(spec) && !is_redirected && may_read_replicas(session);
+        let reads_replica = self.conditions.reads_replicas
+            && is_servable_by_replica(spec)
+            && !is_redirected
+            && may_read_replicas(session);
         let remote = |place| Ok(Some(Outcome::Remote(RemoteRoute { place, reads_replica, lacks_replicas: false })));
         // Commands inside an open transaction are never forwarded.
         let is_routed =
             !is_redirected || !spec.single_key && named_subcommand(spec, &planned.args).spans_cluster_at_any_port();
-        if self.terms.is_clustered && is_routed && session.transaction.is_none() {
+        if self.conditions.is_clustered && is_routed && session.transaction.is_none() {
             match self
                 .route_command(spec, planned, reads_replica)
                 .inspect_err(|_| self.record_cluster_obstacle(session, spec, &planned.args))?
@@ -333,7 +335,7 @@ impl<'e, 's> Executor<'e, 's> {
                 ExecutionTarget::Here => {}
                 place => return remote(place),
             }
-        } else if !spec.single_key && !self.terms.is_clustered && !is_redirected {
+        } else if !spec.single_key && !self.conditions.is_clustered && !is_redirected {
             self.record_if_cluster_would_refuse(session, spec, planned);
         }
         // Evict before commands that may need memory. That includes scripts (whose commands get the OOM check one by
@@ -358,7 +360,7 @@ impl<'e, 's> Executor<'e, 's> {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
                 return remote(ExecutionTarget::Owner(slot));
             }
-        } else if self.terms.is_clustered && session.transaction.is_none() {
+        } else if self.conditions.is_clustered && session.transaction.is_none() {
             // Check the route again now that the shards are locked. It cannot change while they are.
             match self.route_command(spec, planned, reads_replica)? {
                 ExecutionTarget::Here if reads_replica => self.read_as_replica(),
@@ -373,7 +375,7 @@ impl<'e, 's> Executor<'e, 's> {
                 return Ok(Some(outcome));
             }
         }
-        if self.terms.guards_writes && spec.flags.contains(Flags::WRITE) {
+        if self.conditions.guards_writes && spec.flags.contains(Flags::WRITE) {
             return Ok(self.check_write(self.ks.database(), spec, &planned.args)?.map(Outcome::lacking_replicas));
         }
         Ok(None)
@@ -393,7 +395,7 @@ impl<'e, 's> Executor<'e, 's> {
         reply_from: usize,
         out: &[u8],
     ) {
-        if self.terms.caller.is_node()
+        if self.conditions.caller.is_node()
             && spec.flags.contains(Flags::WRITE)
             && self.ks.written_slots().is_empty()
             && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
@@ -413,7 +415,7 @@ impl<'e, 's> Executor<'e, 's> {
         out: &mut Vec<u8>,
     ) -> Outcome {
         self.discard_reply(from, out);
-        if self.terms.caller.is_node()
+        if self.conditions.caller.is_node()
             && let Some(slot) = first_slot_of(self.ks.database(), spec, &planned.args, &planned.hashed)
         {
             self.defer_later_requests_for_slot(ExecutionTarget::Owner(slot));
@@ -456,11 +458,11 @@ impl<'e, 's> Executor<'e, 's> {
             self.apply_reply_mode(session, reply_from, out);
         }
         if spec.flags.contains(Flags::WRITE) {
-            if self.terms.is_clustered {
+            if self.conditions.is_clustered {
                 self.record_write_positions(session);
             }
             let invalidates = self.take_shield_invalidation(out);
-            if self.terms.guards_writes || invalidates {
+            if self.conditions.guards_writes || invalidates {
                 if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written_slots().is_empty()) {
                     self.append_noop_effects([(self.ks.database(), spec, args)], invalidates);
                 }
@@ -527,7 +529,7 @@ impl<'e, 's> Executor<'e, 's> {
         });
         let blocked = ctx.blocked;
         let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
-        if reply_len.max(args.encoded_len_bound()) as u64 >= self.terms.logged_bytes_min && blocked.is_none() {
+        if reply_len.max(args.encoded_len_bound()) as u64 >= self.conditions.logged_bytes_min && blocked.is_none() {
             self.log_large_request_or_reply(session, command.spec, args, reply_len);
         }
         (result, blocked)
@@ -537,7 +539,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// collected for the entry node instead.
     #[inline]
     pub(super) fn record_write_positions(&mut self, session: &mut Session) {
-        match self.terms.caller.is_node() {
+        match self.conditions.caller.is_node() {
             true => self.scratch.written.extend_from_slice(self.ks.written_slots()),
             false => session.note_written(self.ks.written_slots()),
         }
@@ -732,7 +734,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// Reports an executed command to the logs of large commands.
     #[cold]
     fn log_large_request_or_reply(&mut self, session: &Session, spec: &CommandSpec, args: &Args<'_>, reply_len: usize) {
-        if self.terms.caller == Caller::Replication {
+        if self.conditions.caller == Caller::Replication {
             return;
         }
         let (logs, settings) = (&self.node.command_logs, self.settings);
@@ -854,16 +856,16 @@ pub struct ForwardedGroupState {
 impl ForwardedGroupState {
     /// The state for executing `group`. `ends` is an empty buffer. `link` is the client id of the other node's link.
     pub fn new(ends: Vec<(Status, usize)>, group: &RequestGroup<'_>, link: u64, full_at: usize) -> Self {
-        let manner = &group.manner;
-        let id = reader_id(link, manner.client | manner.reader);
+        let request_options = &group.request_options;
+        let id = reader_id(link, request_options.client | request_options.reader);
         Self {
             ends,
             first: group.first,
-            is_unit: manner.is_unit,
-            is_retry: manner.is_retry,
-            age_ms: manner.age_ms,
-            reads_replica: manner.reads_replica,
-            reader: ReadingClient { id, patience: manner.patience, waited_ms: manner.age_ms },
+            is_unit: request_options.is_unit,
+            is_retry: request_options.is_retry,
+            age_ms: request_options.age_ms,
+            reads_replica: request_options.reads_replica,
+            reader: ReadingClient { id, patience: request_options.patience, waited_ms: request_options.age_ms },
             full_at,
         }
     }

@@ -121,15 +121,15 @@ impl Harness {
     }
 
     fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
-        let circumstances = CommandContext { role: self.role, ..CommandContext::background_at(self.now_ms) };
-        run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
+        let command_context = CommandContext { role: self.role, ..CommandContext::background_at(self.now_ms) };
+        run_on(&self.node, &mut self.session, &mut self.tools, words, command_context)
     }
 
     /// The reply to a write that another node has forwarded.
     pub fn run_forwarded(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let write_id = Some(rondache_protocol::bus::identity::WriteId { origin: 1, number: 2 });
-        let circumstances = CommandContext { write_id, ..CommandContext::background_at(self.now_ms) };
-        run_on(&self.node, &mut self.session, &mut self.tools, words, circumstances)
+        let command_context = CommandContext { write_id, ..CommandContext::background_at(self.now_ms) };
+        run_on(&self.node, &mut self.session, &mut self.tools, words, command_context)
     }
 
     /// The effects since the last call, in order of execution. Each is a line of words.
@@ -168,33 +168,33 @@ fn show_effect(effect: &RecordedEffect) -> String {
     effect.args.iter().map(|arg| arg.escape_ascii().to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// Executes a command on a node and returns its reply. Only the time, the role and the write id of `circumstances` are
+/// Executes a command on a node and returns its reply. Only the time, the role and the write id of `command_context` are
 /// used.
 pub fn run_on(
     node: &Arc<Node>,
     session: &mut Session,
     tools: &mut ThreadResources,
     words: &[&[u8]],
-    circumstances: CommandContext,
+    command_context: CommandContext,
 ) -> Vec<u8> {
     let request = rondache_protocol::resp::client::encode_request(words);
     let settings = node.settings.load();
     let options = Options {
-        rules: Some(&settings.shield).filter(|_| circumstances.role == ExpiryRole::Owner),
-        retention: circumstances
+        rules: Some(&settings.shield).filter(|_| command_context.role == ExpiryRole::Owner),
+        retention: command_context
             .write_id
             .map(|_| settings.cluster.write_id_retention(clock::boot_ms()))
             .unwrap_or_default(),
         ..Options::default()
     };
-    let mut keyspace = Keyspace::with_options(&node.store, &node.hub, circumstances, options);
+    let mut keyspace = Keyspace::with_options(&node.store, &node.hub, command_context, options);
     tools.scratch.clear();
     let mut executor = Executor::new(node, &settings, &mut keyspace, tools);
-    executor.terms.guards_writes = super::acks::must_guard_writes(node, &settings);
-    executor.terms.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
-    let group = |first| RequestGroup { manner: RequestOptions::default(), count: 1, first, requests: &[] };
+    executor.conditions.guards_writes = super::acks::must_guard_writes(node, &settings);
+    executor.conditions.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
+    let group = |first| RequestGroup { request_options: RequestOptions::default(), count: 1, first, requests: &[] };
     let mut served =
-        circumstances.write_id.map(|first| ForwardedGroupState::new(Vec::new(), &group(first), 0, usize::MAX));
+        command_context.write_id.map(|first| ForwardedGroupState::new(Vec::new(), &group(first), 0, usize::MAX));
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();
     let end = Batch::default().run(

@@ -145,7 +145,7 @@ impl Executor<'_, '_> {
     ) -> Result<Option<ExecutionTarget>, CommandError> {
         let place = match named_subcommand(spec, args).spread {
             _ if whole_database_slot_for(db, spec).is_some() => return Ok(None),
-            Spread::AllNodes(_) | Spread::AllSlots(_) if self.terms.caller.is_node() => ExecutionTarget::Here,
+            Spread::AllNodes(_) | Spread::AllSlots(_) if self.conditions.caller.is_node() => ExecutionTarget::Here,
             Spread::AllNodes(Merge::Replicas) => {
                 generic::wait::validate_args(args)?;
                 if self.node.cluster.routing.has_live_peers() {
@@ -185,7 +185,7 @@ impl Executor<'_, '_> {
         match slots {
             // The watched keys must share a slot, because one owner decides for the whole transaction whether they have
             // changed.
-            Slots::Many if watched == Slots::Many || self.terms.caller.is_node() => Err(CROSS_SLOT),
+            Slots::Many if watched == Slots::Many || self.conditions.caller.is_node() => Err(CROSS_SLOT),
             Slots::Many => Ok(ExecutionTarget::Units),
             Slots::One(slot) if !self.can_run_slot_here(slot, false) => Ok(ExecutionTarget::Unit(slot)),
             _ => Ok(ExecutionTarget::Here),

@@ -57,7 +57,7 @@ fn resolve_queued_commands(transaction: &Transaction, mut db: Database) -> impl 
 impl Executor<'_, '_> {
     /// Decides where a transaction runs. The result may change until the shards are locked.
     fn route_transaction(&self, session: &Session, transaction: &Transaction) -> Result<ExecutionTarget, CommandError> {
-        if !self.terms.is_clustered || session.is_redirected(&self.node.store) {
+        if !self.conditions.is_clustered || session.is_redirected(&self.node.store) {
             return Ok(ExecutionTarget::Here);
         }
         let watched = session.watched_slots(&self.node.store);
@@ -66,7 +66,7 @@ impl Executor<'_, '_> {
             let own = slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
             has_own_part |= own == Slots::None && must_run_on_entry_node(queued.command.spec);
         }
-        if has_own_part && slots != Slots::None && !self.terms.caller.is_node() {
+        if has_own_part && slots != Slots::None && !self.conditions.caller.is_node() {
             // Commands that must run on the entry node form a separate part, so treat the transaction as spanning
             // several slots.
             slots = Slots::Many;
@@ -147,7 +147,7 @@ impl Executor<'_, '_> {
             session.remote.acknowledged = generic::wait::acknowledged_replica_count(self.node, session, &wait.args);
         }
         self.lock_transaction_shards(session, &commands).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
-        if self.terms.is_clustered {
+        if self.conditions.is_clustered {
             // Check the route again now that the shards are locked. It cannot change while they are.
             match self.route_transaction(session, transaction)? {
                 ExecutionTarget::Here => {}
@@ -211,7 +211,7 @@ impl Executor<'_, '_> {
         commands: &[QueuedCommand<'_>],
         out: &mut Vec<u8>,
     ) -> Result<Outcome, CommandError> {
-        let is_guarded = self.terms.guards_writes && commands.iter().any(|queued| queued.has_flags(Flags::WRITE));
+        let is_guarded = self.conditions.guards_writes && commands.iter().any(|queued| queued.has_flags(Flags::WRITE));
         if is_guarded && let Some(place) = self.check_writes(commands)? {
             return Ok(Outcome::lacking_replicas(place));
         }
@@ -242,14 +242,14 @@ impl Executor<'_, '_> {
             out.extend_from_slice(&reply);
         }
         self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
-        if self.terms.caller.is_node()
+        if self.conditions.caller.is_node()
             && self.ks.written_slots().is_empty()
             && commands.iter().any(|queued| queued.has_flags(Flags::WRITE))
             && let Some(slot) = slot_of_first_single_slot_command(commands)
         {
             self.ks.remember_noop_write_reply(slot, &out[reply_from..]);
         }
-        if self.terms.is_clustered {
+        if self.conditions.is_clustered {
             self.record_write_positions(session);
         }
         let invalidates = self.take_shield_invalidation(out);
@@ -280,7 +280,7 @@ impl Executor<'_, '_> {
         let mut shards = Vec::new();
         for queued in commands {
             if uses_all_slots(queued.db, queued.command.spec, &queued.args)
-                || queued.has_flags(Flags::RUNS_COMMANDS) && !self.terms.is_clustered
+                || queued.has_flags(Flags::RUNS_COMMANDS) && !self.conditions.is_clustered
             {
                 return self.ks.lock(ShardsToLock::All);
             }

@@ -49,9 +49,9 @@ struct MeterCell {
 /// The counters of all threads.
 #[derive(Debug)]
 pub(super) struct Meters {
-    places: Box<[CachePadded<MeterCell>]>,
+    per_thread: Box<[CachePadded<MeterCell>]>,
     taken: AtomicUsize,
-    /// The counters for all threads that have no entry in `places`.
+    /// The counters for all threads that have no entry in `per_thread`.
     shared: CachePadded<MeterCell>,
     /// The memory of the replication streams' queues.
     pub(super) backlog: Arc<Backlog>,
@@ -68,9 +68,9 @@ struct JemallocCounters {
 
 #[derive(Clone, Copy)]
 enum Meter {
-    /// The thread lives as long as the node, and has its own entry in `Meters::places`.
+    /// The thread lives as long as the node, and has its own entry in `Meters::per_thread`.
     Own { place: usize, counters: JemallocCounters },
-    /// The thread has no entry of its own. It adds the changes of its memory use to `Meters::shared`.
+    /// The thread has no entry in `Meters::per_thread`. It adds what it allocates and frees to `Meters::shared`.
     Shared { counters: JemallocCounters },
 }
 
@@ -106,7 +106,7 @@ impl JemallocCounters {
 impl Default for Meters {
     fn default() -> Self {
         Self {
-            places: (0..DEDICATED_METERS_MAX).map(|_| CachePadded::default()).collect(),
+            per_thread: (0..DEDICATED_METERS_MAX).map(|_| CachePadded::default()).collect(),
             taken: AtomicUsize::new(0),
             shared: CachePadded::default(),
             backlog: Arc::default(),
@@ -137,7 +137,7 @@ impl Meters {
     pub(super) fn sum(&self) -> MemoryUse {
         let taken = self.taken.load(Relaxed).min(DEDICATED_METERS_MAX);
         let (mut total, mut clients) = (0, 0);
-        for place in self.places[..taken].iter().chain([&self.shared]) {
+        for place in self.per_thread[..taken].iter().chain([&self.shared]) {
             total += place.held.load(Relaxed);
             clients += place.clients.load(Relaxed);
         }
@@ -155,7 +155,7 @@ impl Meters {
     fn unpublished_delta_bytes(&self) -> i64 {
         match METER.get() {
             Some(Meter::Own { place, counters }) => {
-                counters.net_allocated_bytes() - self.places[place].held.load(Relaxed)
+                counters.net_allocated_bytes() - self.per_thread[place].held.load(Relaxed)
             }
             Some(Meter::Shared { counters }) => counters.net_allocated_bytes() - ALREADY_COUNTED_BYTES.get(),
             None => 0,
@@ -164,7 +164,7 @@ impl Meters {
 
     fn this_thread_cell(&self) -> Option<&MeterCell> {
         match METER.get() {
-            Some(Meter::Own { place, .. }) => Some(&self.places[place]),
+            Some(Meter::Own { place, .. }) => Some(&self.per_thread[place]),
             _ => None,
         }
     }
@@ -185,7 +185,7 @@ impl Meters {
     fn publish(&self) {
         match METER.get() {
             Some(Meter::Own { place, counters }) => {
-                self.places[place].held.store(counters.net_allocated_bytes(), Relaxed)
+                self.per_thread[place].held.store(counters.net_allocated_bytes(), Relaxed)
             }
             Some(Meter::Shared { counters }) => {
                 let net = counters.net_allocated_bytes();

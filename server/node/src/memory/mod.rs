@@ -52,7 +52,7 @@ use self::{
 /// The number of keys that a sampled policy compares for each eviction.
 const EVICTION_SAMPLES: usize = 16;
 
-/// A write increments [`Memory::long_evictions`] each time it has evicted this many keys.
+/// A write increments [`Memory::eviction_progress`] each time it has evicted this many keys.
 const LONG_EVICTION_KEYS: u64 = 1024;
 
 /// A lowered memory limit takes effect in steps of this size, or of twice this size on a node that holds replicas.
@@ -65,7 +65,7 @@ const DEFERRED_EVICTION_DIVISOR: u64 = 32;
 const COMPRESSION_GRACE_TICKS: u64 = 10;
 /// Replaces `COMPRESSION_GRACE_TICKS` after an operator has lowered `maxmemory`. It is longer, because the compactor
 /// may first have to train a dictionary, and its thread has a low priority.
-const FIRST_COMPRESSION_GRACE_TICKS: u64 = 100;
+const LOWERED_MAXMEMORY_GRACE_TICKS: u64 = 100;
 
 /// The most that [`Memory::raise_limit_for_uncompressed_keys`] adds to the limit for copied values that are not
 /// compressed yet.
@@ -107,7 +107,7 @@ pub struct Memory {
     /// No eviction is attempted until this time: see [`Memory::evict_with_backoff`].
     evict_backoff_until_ms: AtomicU64,
     /// Incremented while a single write evicts very many keys, so that the worker does not look stalled.
-    pub(crate) long_evictions: AtomicU64,
+    pub(crate) eviction_progress: AtomicU64,
     /// The highest measured use, for INFO.
     peak_bytes: AtomicU64,
     /// Whether huge pages are to be enabled once the node uses enough memory.
@@ -146,7 +146,7 @@ impl Memory {
                 limit.finish_lowering();
             }
             self.limit_bytes.store(now, Relaxed);
-            self.grace_ticks.store(FIRST_COMPRESSION_GRACE_TICKS, Relaxed);
+            self.grace_ticks.store(LOWERED_MAXMEMORY_GRACE_TICKS, Relaxed);
         }
         let scope = match settings.maxmemory_policy {
             EvictionPolicy::AllKeysS3Fifo => Some(Scope::All),
@@ -250,7 +250,7 @@ impl Memory {
         self.note_written(self.key_bytes().saturating_sub(self.limit_bytes.load(Relaxed)));
         for count in (1_u64..).take_while(|_| !self.has_room()) {
             if count.is_multiple_of(LONG_EVICTION_KEYS) {
-                self.long_evictions.fetch_add(1, Relaxed);
+                self.eviction_progress.fetch_add(1, Relaxed);
                 self.raise_limit_to_defer_eviction();
             }
             if self.freeing.await_progress() {
@@ -467,7 +467,7 @@ mod tests {
             (0..1000).find(|_| memory.lower_limit())
         };
         memory.apply_settings(&node.store, &settings);
-        assert_eq!(ticks_until_eviction(), Some(FIRST_COMPRESSION_GRACE_TICKS));
+        assert_eq!(ticks_until_eviction(), Some(LOWERED_MAXMEMORY_GRACE_TICKS));
 
         memory.apply_settings(&node.store, &settings);
         assert!(!memory.lower_limit(), "the limit is reached");

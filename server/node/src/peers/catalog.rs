@@ -127,7 +127,7 @@ pub struct Catalog {
     versions: (u16, u16),
     /// The catalog saved by the previous run. It may be outdated, so it is set aside until the node has the current
     /// catalog.
-    remembered: Option<SavedCatalog>,
+    saved_catalog: Option<SavedCatalog>,
 }
 
 impl fmt::Debug for Catalog {
@@ -219,7 +219,7 @@ impl Catalog {
             formerly_configured: BTreeSet::new(),
             started_ms,
             versions: settings.cluster.versions,
-            remembered: None,
+            saved_catalog: None,
         }
     }
 
@@ -271,18 +271,19 @@ impl Catalog {
     }
 
     /// Clears the entries, and sets the catalog of the node's previous run aside until the node is in a cluster.
-    pub(super) fn stash_saved_catalog(&mut self, remembered: SavedCatalog) {
+    pub(super) fn stash_saved_catalog(&mut self, saved_catalog: SavedCatalog) {
         self.entries.clear();
-        self.remembered = Some(remembered);
+        self.saved_catalog = Some(saved_catalog);
     }
 
     /// Called when the node has joined or started a cluster. Drops a saved catalog of another cluster. If this node
     /// started the cluster, fills the catalog from the saved one and from its configuration. Returns the items to
     /// apply.
     pub(super) fn on_cluster_entered(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<ItemKey> {
-        self.remembered.take_if(|remembered| remembered.cluster != cluster);
-        self.formerly_configured.extend(self.remembered.iter().flat_map(|remembered| remembered.edited.clone()));
-        let Some(SavedCatalog { changes, edited, .. }) = self.remembered.take_if(|_| is_founder) else {
+        self.saved_catalog.take_if(|saved_catalog| saved_catalog.cluster != cluster);
+        self.formerly_configured
+            .extend(self.saved_catalog.iter().flat_map(|saved_catalog| saved_catalog.edited.clone()));
+        let Some(SavedCatalog { changes, edited, .. }) = self.saved_catalog.take_if(|_| is_founder) else {
             if !is_founder {
                 return Vec::new();
             }
@@ -489,7 +490,8 @@ impl Catalog {
     /// has the current catalog. Leaves out a cluster version above `version_max`.
     pub(super) fn take_saved_changes(&mut self, version_max: u16) -> Vec<Change> {
         let is_known = self.is_initialized();
-        let changes = self.remembered.take_if(|_| is_known).into_iter().flat_map(|remembered| remembered.changes);
+        let changes =
+            self.saved_catalog.take_if(|_| is_known).into_iter().flat_map(|saved_catalog| saved_catalog.changes);
         changes
             .filter(|change| cluster_version_in([change].into_iter()).is_none_or(|version| version <= version_max))
             .collect()

@@ -334,11 +334,11 @@ impl Session {
 
     /// Adopts the connection state (database, protocol, modes) that came with a remote request. `origin` identifies the
     /// sending worker.
-    pub fn adopt_request_options(&mut self, manner: &RequestOptions, origin: u64) {
-        self.pushes.tracked_by = manner.is_tracked.then_some((origin, manner.client));
-        self.db = usize::from(manner.db).min(rondache_store::DATABASES - 1);
-        self.resp = if manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
-        self.modes.no_touch = manner.no_touch;
+    pub fn adopt_request_options(&mut self, request_options: &RequestOptions, origin: u64) {
+        self.pushes.tracked_by = request_options.is_tracked.then_some((origin, request_options.client));
+        self.db = usize::from(request_options.db).min(rondache_store::DATABASES - 1);
+        self.resp = if request_options.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        self.modes.no_touch = request_options.no_touch;
         self.update_is_plain();
     }
 

@@ -48,7 +48,7 @@ pub struct BlockedCommand {
     /// The client that waits.
     pub client: Arc<Client>,
     /// The context in which the command first ran. Its write id lets a retried remote request find the reply.
-    pub circumstances: CommandContext,
+    pub command_context: CommandContext,
     /// The command's position among blocked clients: see [`BlockedCommands::assign_queue_position`].
     pub turn: u64,
     /// The protocol version of its reply.
@@ -81,7 +81,7 @@ impl BlockedCommand {
     /// Whether this node owns the slots of all keys of the command, including BLMOVE's destination.
     #[must_use]
     pub fn are_keys_local(&self, node: &Node) -> bool {
-        let (db, mut is_local) = (node.store.database(self.circumstances.db), true);
+        let (db, mut is_local) = (node.store.database(self.command_context.db), true);
         for_each_slot(db, command::spec(self.command), &self.args.as_args(), |slot| {
             is_local &= node.cluster.routing.is_mine(slot)
         });
@@ -161,7 +161,7 @@ impl BlockedCommands {
         for bytes in &waiting.keys {
             let shard = ks.key(bytes).shard();
             ks.shard_mut(shard).waiters.get_or_insert_default().enqueue(
-                waiting.circumstances.db,
+                waiting.command_context.db,
                 bytes,
                 Waiter { ticket, turn: waiting.turn, takes },
             );
@@ -175,10 +175,10 @@ impl BlockedCommands {
         let Some(key) = retry.keys.first() else { return };
         let shard = ks.key(key).shard();
         let line =
-            ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.queued_tickets(retry.circumstances.db, key));
+            ks.shard_mut(shard).waiters.as_ref().map(|waiters| waiters.queued_tickets(retry.command_context.db, key));
         let earlier = line.into_iter().flatten().filter_map(|ticket| self.find_by_ticket(ticket));
         earlier
-            .filter(|first| first.circumstances.write_id == retry.circumstances.write_id)
+            .filter(|first| first.command_context.write_id == retry.command_context.write_id)
             .for_each(|first| first.is_replaced.store(true, Ordering::Relaxed));
     }
 
@@ -202,7 +202,7 @@ impl BlockedCommands {
         let mut needed: HashMap<(usize, &[u8]), bool> = HashMap::new();
         for waiting in &all {
             for key in &waiting.keys {
-                *needed.entry((waiting.circumstances.db, key)).or_default() |= waiting.wakes_on_delete;
+                *needed.entry((waiting.command_context.db, key)).or_default() |= waiting.wakes_on_delete;
             }
         }
         (needed.len(), needed.values().filter(|is_needed| **is_needed).count())
@@ -231,7 +231,7 @@ impl BlockedCommands {
         refusal: impl FnOnce(u16, &Args<'_>, usize) -> Option<CommandError>,
     ) {
         if let Some((ticket, waiting)) = self.find_by_client_id(client_id)
-            && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.circumstances.db)
+            && let Some(error) = refusal(waiting.command, &waiting.args.as_args(), waiting.command_context.db)
         {
             self.try_unblock_with_reply(ticket, &waiting, |reply| {
                 stats.count_outside_batch(|stats| stats.count_rejection(Some(waiting.command), &error));
@@ -410,9 +410,9 @@ impl BlockedHandle {
     /// Removes the command from the wait queues of its keys. Called after the reply.
     pub fn leave_wait_queues(&self, node: &Node) {
         for bytes in &self.waiting.keys {
-            let mut shard = node.store.lock(node.store.key(self.waiting.circumstances.db, bytes).shard());
+            let mut shard = node.store.lock(node.store.key(self.waiting.command_context.db, bytes).shard());
             if let Some(waiters) = &mut shard.waiters {
-                waiters.remove_waiter(self.waiting.circumstances.db, bytes, self.ticket);
+                waiters.remove_waiter(self.waiting.command_context.db, bytes, self.ticket);
                 if waiters.is_empty() {
                     shard.waiters = None;
                 }

@@ -107,7 +107,7 @@ impl StallWatch {
         // During shutdown the workers stop their heartbeats, which is not a stall.
         let mut is_stalled = || {
             !node.shutdown.is_cancelled()
-                && self.check_for_stall(&node.progress, node.memory.long_evictions.load(Relaxed), suspicion_ms)
+                && self.check_for_stall(&node.progress, node.memory.eviction_progress.load(Relaxed), suspicion_ms)
         };
         // Without replicas, keep gossiping despite a stall: a failover would lose this node's keys.
         if !is_stalled() || settings.cluster.replicas == 0 {

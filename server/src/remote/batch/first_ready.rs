@@ -37,7 +37,10 @@ pub(crate) struct CrossSlotBlockingPop {
 
 impl CrossSlotBlockingPop {
     pub(crate) fn new(db: Database, args: &Args<'_>, timeout: Option<Duration>, new_request: NewRequest) -> Self {
-        let new_request = NewRequest { manner: RequestOptions { is_unit: true, ..new_request.manner }, ..new_request };
+        let new_request = NewRequest {
+            request_options: RequestOptions { is_unit: true, ..new_request.request_options },
+            ..new_request
+        };
         Self { db, args: args.to_owned_args(), key: 1, since: None, timeout, stopped_with: None, new_request }
     }
 
@@ -48,7 +51,7 @@ impl CrossSlotBlockingPop {
 
     /// The reply of a pop that found nothing, and of the whole command at its timeout.
     fn null_reply(&self) -> &'static [u8] {
-        if self.new_request.manner.is_resp3 { b"_\r\n" } else { b"*-1\r\n" }
+        if self.new_request.request_options.is_resp3 { b"_\r\n" } else { b"*-1\r\n" }
     }
 
     /// Moves to the next key. Returns when to probe it, or `None` if the time is over.

@@ -193,13 +193,14 @@ impl RemoteBatch {
     pub(crate) fn push(&mut self, new_request: NewRequest, gather: Option<u16>, write: impl FnOnce(&mut Vec<u8>)) {
         let from = self.requests.len();
         write(&mut self.requests);
-        let NewRequest { slot, target, manner, is_write, is_blocking, is_silent, lacks_replicas, at } = new_request;
+        let NewRequest { slot, target, request_options, is_write, is_blocking, is_silent, lacks_replicas, at } =
+            new_request;
         self.unresolved += 1;
         self.items.push(RemoteRequest {
             request: from..self.requests.len(),
             slot,
             target,
-            manner,
+            request_options,
             number: 0,
             state: State::Waiting,
             seen: None,
@@ -269,7 +270,7 @@ impl RemoteBatch {
     /// Records that the owner has no reply to a request yet, and sets the pause before the request is sent again.
     pub(crate) fn mark_pending(&mut self, index: usize, now: Instant) {
         self.set_request_state(index, State::Waiting);
-        let is_read = self.items.get(index).is_some_and(|item| item.manner.reader != 0);
+        let is_read = self.items.get(index).is_some_and(|item| item.request_options.reader != 0);
         self.waiting_reads_mut().into_iter().for_each(|reads| reads.has_waited |= is_read);
         self.schedule.pause = Some(retry_backoff(if is_read { self.load_waited_ms(now) } else { 0 }));
     }
@@ -291,7 +292,7 @@ impl RemoteBatch {
         let Some(reads) = self.waiting_reads_mut().filter(|reads| !reads.is_over) else { return };
         reads.is_over = true;
         self.schedule.retry_at = None;
-        self.items.iter_mut().for_each(|item| item.manner.patience = LoadWaitMode::None);
+        self.items.iter_mut().for_each(|item| item.request_options.patience = LoadWaitMode::None);
     }
 
     /// Marks the requests of a lost frame as waiting again. `was_sent`: the peer may have executed them.
@@ -338,7 +339,7 @@ impl RemoteBatch {
         if let Some(item) = self.items.get_mut(index)
             && matches!(item.target, Target::Replica(_))
         {
-            (item.target, item.manner.reads_replica) = (Target::Owner, false);
+            (item.target, item.request_options.reads_replica) = (Target::Owner, false);
         }
     }
 
@@ -425,7 +426,7 @@ pub(crate) struct RemoteRequest {
     pub(crate) request: Range<usize>,
     pub(crate) slot: u16,
     pub(crate) target: Target,
-    pub(crate) manner: RequestOptions,
+    pub(crate) request_options: RequestOptions,
     /// The sequence number in the request's write id. Assigned when the request is first sent or run.
     pub(crate) number: u64,
     pub(crate) state: State,
@@ -468,7 +469,7 @@ impl RemoteRequest {
 pub(crate) struct NewRequest {
     pub(crate) slot: u16,
     pub(crate) target: Target,
-    pub(crate) manner: RequestOptions,
+    pub(crate) request_options: RequestOptions,
     pub(crate) is_write: bool,
     pub(crate) is_blocking: bool,
     pub(crate) is_silent: bool,
@@ -709,7 +710,7 @@ impl RemoteBatch {
     fn write_reply(&self, item: &RemoteRequest, out: &mut Vec<u8>) {
         match item.state {
             State::Done { from, len } => out.extend_from_slice(self.replies.get(from..from + len).unwrap_or_default()),
-            State::Failed(failure) => write_failure(failure, item.manner.is_resp3, out),
+            State::Failed(failure) => write_failure(failure, item.request_options.is_resp3, out),
             // Not reached: replies are written only once every request is done or failed.
             State::Waiting | State::Sent { .. } => write_failure(ForwardFailure::OutcomeUnknown, false, out),
         }

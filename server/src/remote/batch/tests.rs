@@ -14,7 +14,7 @@ fn new_request(at: usize) -> NewRequest {
     NewRequest {
         slot: 1,
         target: Target::Owner,
-        manner: RequestOptions::default(),
+        request_options: RequestOptions::default(),
         is_write: true,
         is_blocking: false,
         is_silent: false,

@@ -129,7 +129,7 @@ impl CrossSlotTransaction {
     /// An empty transaction, which begins in the database of `new_request`. `watched` is the watched slot, with the
     /// client's id at its owner (0: the entry node watches).
     pub(crate) fn new(new_request: NewRequest, watched: Option<(u16, u64)>) -> Self {
-        let db = usize::from(new_request.manner.db);
+        let db = usize::from(new_request.request_options.db);
         let unit =
             |(slot, _)| SlotUnit { slot, stage: Stage::Watched, requests: Vec::new(), len: 0, db, is_write: false };
         Self {
@@ -148,7 +148,7 @@ impl CrossSlotTransaction {
         write: impl Fn(&CommandSpec, &Args<'_>, &mut Vec<u8>),
     ) {
         let mut by_slot: HashMap<u16, u32> = (0..).zip(&self.units).map(|(index, unit)| (unit.slot, index)).collect();
-        let begins_in = usize::from(self.new_request.manner.db);
+        let begins_in = usize::from(self.new_request.request_options.db);
         let (mut db, mut has_fed) = (begins_in, false);
         for (spec, args) in queued {
             let selected = selected_db(spec, &args);
@@ -191,7 +191,7 @@ impl CrossSlotTransaction {
                     } else {
                         Vec::new()
                     };
-                    let is_resp3 = self.new_request.manner.is_resp3;
+                    let is_resp3 = self.new_request.request_options.is_resp3;
                     gather = Some(SplitCommand { merge: split.merge, parts: parts.len(), places, is_resp3 });
                 }
                 (Slots::One(slot), _) => parts.push(add(slot, &|requests| write(spec, &args, requests))),
@@ -234,10 +234,11 @@ impl CrossSlotTransaction {
         {
             let mut new_request = NewRequest { slot: unit.slot, is_write: unit.is_write, ..self.new_request };
             new_request.target = if unit.slot == NO_SLOT { Target::Here } else { Target::Owner };
-            new_request.manner.is_unit = true;
+            new_request.request_options.is_unit = true;
             if let Some(client) = self.watch.filter(|_| index == 0) {
-                new_request.manner.is_watched = true;
-                new_request.manner.client = if client == 0 { new_request.manner.client } else { client };
+                new_request.request_options.is_watched = true;
+                new_request.request_options.client =
+                    if client == 0 { new_request.request_options.client } else { client };
             }
             remote.push(new_request, None, |requests| {
                 write_request([&b"MULTI"[..]].into_iter(), requests);
@@ -250,7 +251,7 @@ impl CrossSlotTransaction {
 
     /// Appends the reply of EXEC.
     pub(crate) fn write_exec_reply(&self, remote: &RemoteBatch, out: &mut Vec<u8>) {
-        let version = if self.new_request.manner.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        let version = if self.new_request.request_options.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         let mut reply = ReplyWriter::new(out, version);
         let replies: Vec<_> = (0..remote.items.len()).map(|index| remote.reply(index)).collect();
         match replies.first() {
@@ -345,7 +346,7 @@ mod tests {
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            manner: RequestOptions::default(),
+            request_options: RequestOptions::default(),
             is_write: true,
             is_blocking: false,
             is_silent: false,
@@ -441,7 +442,7 @@ mod tests {
     fn unit_of_the_watched_slot_decides_for_all() {
         let lines = ["SET a 1", "SET b 1"];
         let mut remote = start_transaction(&lines, Some("w"));
-        assert_eq!((remote.items[0].slot, remote.items[0].manner.client), (slot_of(b"w"), 7));
+        assert_eq!((remote.items[0].slot, remote.items[0].request_options.client), (slot_of(b"w"), 7));
         reply_to_requests(&mut remote, 0, &["*-1\r\n"]);
         assert!(!remote.start_stage());
         assert_eq!(assembled_reply(&remote), "*-1 ");

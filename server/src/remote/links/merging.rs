@@ -31,7 +31,7 @@ use crate::remote::batch::{RemoteBatch, State};
 
 /// The number of buckets in which a link remembers its latest queued reads, to find duplicates. A read's bucket is its
 /// slot modulo this number.
-const LEADER_BUCKETS: usize = 16;
+const QUEUED_READ_BUCKETS: usize = 16;
 /// The longest reply that identical reads may share. Longer ones would bypass the owner's limit on reply bytes per
 /// frame.
 const SHARED_REPLY_LEN_MAX: usize = 64 * 1024;
@@ -61,7 +61,7 @@ pub(super) type FrameMergedReads = SmallVec<[MergedReads; 4]>;
 
 /// The latest reads in a link's queue.
 #[derive(Debug, Default)]
-pub(super) struct ShareableReads([ShareableRead; LEADER_BUCKETS]);
+pub(super) struct ShareableReads([ShareableRead; QUEUED_READ_BUCKETS]);
 
 /// Pending statistics of reads that got a copy of an identical read's reply. They never reach the slot's owner, so the
 /// entry node counts them.
@@ -98,8 +98,8 @@ impl HotKeySample {
     }
 }
 
-fn options_that_must_match(manner: &RequestOptions) -> (u8, bool, bool) {
-    (manner.db, manner.is_resp3, manner.no_touch)
+fn options_that_must_match(request_options: &RequestOptions) -> (u8, bool, bool) {
+    (request_options.db, request_options.is_resp3, request_options.no_touch)
 }
 
 impl ShareableReads {
@@ -113,11 +113,11 @@ impl ShareableReads {
         &mut self,
         slot: u16,
         request: Range<usize>,
-        manner: &RequestOptions,
+        request_options: &RequestOptions,
         place: (u64, usize),
     ) {
-        self.0[usize::from(slot) % LEADER_BUCKETS] =
-            ShareableRead { request, kind: options_that_must_match(manner), place };
+        self.0[usize::from(slot) % QUEUED_READ_BUCKETS] =
+            ShareableRead { request, kind: options_that_must_match(request_options), place };
     }
 }
 
@@ -127,11 +127,12 @@ impl Link {
         &self,
         slot: u16,
         request: &[u8],
-        manner: &RequestOptions,
+        request_options: &RequestOptions,
     ) -> Option<(u64, usize)> {
-        let leader = &self.leaders.0[usize::from(slot) % LEADER_BUCKETS];
-        (self.out.get(leader.request.clone()) == Some(request) && leader.kind == options_that_must_match(manner))
-            .then_some(leader.place)
+        let leader = &self.leaders.0[usize::from(slot) % QUEUED_READ_BUCKETS];
+        (self.out.get(leader.request.clone()) == Some(request)
+            && leader.kind == options_that_must_match(request_options))
+        .then_some(leader.place)
     }
 
     /// Lets a request share the reply of read `nth` in frame `id`. Returns the dummy frame number by which the request
@@ -142,7 +143,7 @@ impl Link {
         remote: &mut RemoteBatch,
         (id, nth): (u64, usize),
     ) -> u16 {
-        let all = self.followers.entry(id).or_default();
+        let all = self.merged_reads.entry(id).or_default();
         if let Some(last) = all.last().filter(|last| last.key == key && last.nth == nth) {
             return last.frame;
         }
@@ -155,11 +156,11 @@ impl Link {
     /// belong to `remote`.
     pub(super) fn requeue_merged_reads(&mut self, id: u64, remote: &mut RemoteBatch) {
         self.leaders.clear();
-        self.followers
+        self.merged_reads
             .remove(&id)
             .into_iter()
             .flatten()
-            .for_each(|followers| remote.requeue_lost_frame(followers.frame, false));
+            .for_each(|merged_reads| remote.requeue_lost_frame(merged_reads.frame, false));
     }
 }
 
@@ -171,7 +172,7 @@ fn is_miss(reply: &[u8]) -> bool {
 impl Links {
     /// Copies a frame's replies to the requests that share them. `reply` is `None` if the frame was lost.
     pub(super) fn reply_to_merged_reads(&mut self, peer: PeerIndex, id: u64, reply: Option<&Reply<'_>>) {
-        let Some(all) = self.link(peer).followers.remove(&id) else { return };
+        let Some(all) = self.link(peer).merged_reads.remove(&id) else { return };
         let mut rest = reply.map_or(&[][..], Reply::bytes);
         let usable = |(status, len): (Status, usize)| {
             rest.split_off(..len).filter(|_| status == Status::Done && len <= SHARED_REPLY_LEN_MAX)
@@ -189,7 +190,7 @@ impl Links {
                 command = item.mergeable_as.take().unwrap_or(command);
                 // If the shield is in use (`reader != 0`), send the read itself instead of copying a miss. The owner
                 // must see each reader of a missing key, because a FETCH may be loading it.
-                let state = match bytes.filter(|bytes| item.manner.reader == 0 || !is_miss(bytes)) {
+                let state = match bytes.filter(|bytes| item.request_options.reader == 0 || !is_miss(bytes)) {
                     Some(bytes) => State::Done { from, len: bytes.len() },
                     None => State::Waiting,
                 };
@@ -204,7 +205,7 @@ impl Links {
             remote.wake();
             let item = remote.items.get(last).filter(|_| served > 0);
             if let Some(sample) = item.and_then(|item| {
-                HotKeySample::from_request(item.manner.db, remote.requests.get(item.request.clone())?, served)
+                HotKeySample::from_request(item.request_options.db, remote.requests.get(item.request.clone())?, served)
             }) {
                 let samples = &mut self.merged.samples;
                 samples[fastrand::usize(..samples.len())].add(sample);

@@ -134,8 +134,11 @@ impl Links {
         let mut payload = client.to_le_bytes().to_vec();
         payload.push(0);
         let Some(remote) = self.batch_mut(key) else { return };
-        let blocked =
-            remote.items.first().filter(|item| item.manner.patience == LoadWaitMode::Blocks).map(|item| item.state);
+        let blocked = remote
+            .items
+            .first()
+            .filter(|item| item.request_options.patience == LoadWaitMode::Blocks)
+            .map(|item| item.state);
         remote.end_read_wait();
         if let Some(State::Sent { peer, .. }) = blocked {
             self.send_to_state_holder(peer, kind::UNBLOCK, &payload);
@@ -279,7 +282,7 @@ struct Link {
     leaders: ShareableReads,
     /// Reads that were not sent because an identical read was queued, by the id of the frame whose reply they will
     /// copy.
-    followers: HashMap<u64, FrameMergedReads>,
+    merged_reads: HashMap<u64, FrameMergedReads>,
     waker: Option<std::task::Waker>,
     /// Batches that wait for room in `out`.
     wants_room: Vec<RemoteBatchKey>,
@@ -545,7 +548,10 @@ impl Links {
                 RoutingDecision::Peer(peer) => {
                     let (item, link) = (&remote.items[index], &mut self.links[usize::from(peer.0)]);
                     let (slot, request) = (item.slot, remote.requests.get(item.request.clone()).unwrap_or_default());
-                    match item.mergeable_as.and_then(|_| link.find_identical_queued_read(slot, request, &item.manner)) {
+                    match item
+                        .mergeable_as
+                        .and_then(|_| link.find_identical_queued_read(slot, request, &item.request_options))
+                    {
                         Some(place) => {
                             let frame = link.attach_to_queued_read(key, &mut remote, place);
                             remote.items[index].state = State::Sent { peer, frame };
@@ -649,26 +655,26 @@ impl Links {
             item.number = frame.next;
             frame.next += 1;
         }
-        if item.manner.client != 0 {
-            let holders = self.holders.entry(item.manner.client).or_default();
+        if item.request_options.client != 0 {
+            let holders = self.holders.entry(item.request_options.client).or_default();
             if !holders.contains(&peer) {
                 holders.push(peer);
             }
         }
-        item.manner.is_retry = item.may_have_run;
-        if item.may_have_run || item.manner.reader != 0 {
-            item.manner.age_ms = if item.may_have_run { age_ms } else { waited_ms };
+        item.request_options.is_retry = item.may_have_run;
+        if item.may_have_run || item.request_options.reader != 0 {
+            item.request_options.age_ms = if item.may_have_run { age_ms } else { waited_ms };
         }
         item.state = State::Sent { peer, frame: frame.number };
         let link = &mut self.links[usize::from(peer.0)];
         link.silent_since.get_or_insert(now);
         let request = remote.requests.get(item.request.clone()).unwrap_or_default();
-        frame.encoder.push_request(&mut link.out, item.manner, item.number, request);
+        frame.encoder.push_request(&mut link.out, item.request_options, item.number, request);
         let shared_len = if item.mergeable_as.take().is_some() { request.len() } else { 0 };
         link.leaders.record_latest_request(
             item.slot,
             link.out.len() - shared_len..link.out.len(),
-            &item.manner,
+            &item.request_options,
             (frame.id, frame.len),
         );
         frame.len += 1;
@@ -770,7 +776,7 @@ fn assign_replies(
             // The transaction has not run: an owner of version 0.1 that stops before EXEC replies with its last `+OK`
             // or `+QUEUED`. Retry it, unless the batch has later requests for the slot. The owner may have run them, so
             // a retry would change the order.
-            Status::Done if item.manner.is_unit && remote.replies.get(from) == Some(&b'+') => {
+            Status::Done if item.request_options.is_unit && remote.replies.get(from) == Some(&b'+') => {
                 let slot = item.slot;
                 remote.set_request_state(index, State::Waiting);
                 if remote.items[index + 1..].iter().any(|later| later.slot == slot) {
@@ -827,7 +833,7 @@ impl Links {
             return Err(BadReply::Unasked);
         }
         link.silent_since = None;
-        if !link.followers.is_empty() {
+        if !link.merged_reads.is_empty() {
             self.reply_to_merged_reads(peer, reply.id, Some(&reply));
         }
         let (key, frame) = RemoteBatchKey::of_frame(reply.id);

@@ -22,7 +22,7 @@ fn insert_write_batch(links: &mut Links, slots: &[u16]) -> RemoteBatchKey {
         let new_request = NewRequest {
             slot: *slot,
             target: Target::Owner,
-            manner: RequestOptions::default(),
+            request_options: RequestOptions::default(),
             is_write: true,
             is_blocking: false,
             is_silent: false,
@@ -44,7 +44,11 @@ fn take_frame(links: &mut Links) -> (u64, Vec<(u64, bool, String)>) {
     let groups = forward.groups().map(Result::unwrap);
     let groups = groups
         .map(|group| {
-            (group.first.request_counter(), group.manner.is_retry, String::from_utf8_lossy(group.requests).into_owned())
+            (
+                group.first.request_counter(),
+                group.request_options.is_retry,
+                String::from_utf8_lossy(group.requests).into_owned(),
+            )
         })
         .collect();
     links.consume_sent_bytes(PEER, len);
@@ -339,12 +343,13 @@ fn later_writes_settle_a_write_only_after_its_batch_has_ended() {
 }
 
 /// Dispatches a batch for slot 1, in which `r` is a read and `w` a write.
-fn dispatch_reads_and_writes(links: &mut Links, requests: &str, manner: RequestOptions) -> RemoteBatchKey {
+fn dispatch_reads_and_writes(links: &mut Links, requests: &str, request_options: RequestOptions) -> RemoteBatchKey {
     let key = insert_write_batch(links, &vec![1; requests.len()]);
     let remote = links.batch_mut(key).unwrap();
     for (item, kind) in remote.items.iter_mut().zip(requests.bytes()) {
         remote.requests[item.request.start] = kind;
-        (item.is_write, item.mergeable_as, item.manner) = (kind == b'w', (kind == b'r').then_some(0), manner);
+        (item.is_write, item.mergeable_as, item.request_options) =
+            (kind == b'w', (kind == b'r').then_some(0), request_options);
     }
     links.dispatch(key, &routing(), Instant::now(), &mut Vec::new());
     key
@@ -428,7 +433,7 @@ fn transaction_that_stopped_before_exec_is_sent_again_unless_it_may_be_overtaken
     for (next_slot, state) in [(2, State::Waiting), (1, State::Failed(ForwardFailure::Unreachable))] {
         let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
         let key = insert_write_batch(&mut links, &[1, next_slot]);
-        links.batch_mut(key).unwrap().items[0].manner.is_unit = true;
+        links.batch_mut(key).unwrap().items[0].request_options.is_unit = true;
         links.dispatch(key, &routing, now, &mut Vec::new());
         let mut payload = Vec::new();
         let mut encoder = ReplyEncoder::begin(&mut payload, take_frame(&mut links).0, 2);

@@ -54,8 +54,8 @@ fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
     world.0[0].run(&format!("SET {SLOT_KEY} v PX 1000"));
     world.replicate(slot(), 0, 1);
     let sweep = |node: &TestNode| {
-        let circumstances = CommandContext::background_at(NOW_MS + 2000);
-        let mut keyspace = Keyspace::new(&node.node.store, &NoObserver, circumstances);
+        let command_context = CommandContext::background_at(NOW_MS + 2000);
+        let mut keyspace = Keyspace::new(&node.node.store, &NoObserver, command_context);
         let mut sweeper = rondache_store::expire::Sweeper::default();
         let mut expired = 0;
         loop {

@@ -80,8 +80,8 @@ fn time_steps_of_large_slot() -> StepTimings {
         world.deliver_frames_and_acks(0, 1);
     }
 
-    let circumstances = CommandContext::background_at(NOW_MS);
-    let mut ks = Keyspace::new(&node.store, &NoObserver, circumstances);
+    let command_context = CommandContext::background_at(NOW_MS);
+    let mut ks = Keyspace::new(&node.store, &NoObserver, command_context);
     for _ in 0..100_000 {
         assert!(steps.time("eviction", || ks.evict_s3fifo(Candidates::ALL, &mut rng)));
     }

@@ -127,8 +127,8 @@ fn a_replica_that_differs_is_found_and_made_anew() {
     assert_eq!(world.0[0].drain_events(), []);
     let replica = &mut world.0[1];
     let node = replica.node.clone();
-    let circumstances = CommandContext::background_at(NOW_MS);
-    let mut keyspace = Keyspace::new(&node.store, &NoObserver, circumstances);
+    let command_context = CommandContext::background_at(NOW_MS);
+    let mut keyspace = Keyspace::new(&node.store, &NoObserver, command_context);
     let key = keyspace.key(KEY.as_bytes());
     keyspace.hold_shard(key.shard());
     keyspace.put_string(&key, b"wrong", rondache_store::keyspace::Ttl::Clear);

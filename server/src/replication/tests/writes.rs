@@ -20,9 +20,9 @@ impl TestNode {
     /// Runs a write as if another node had forwarded it, with this number in its write id.
     fn run_forwarded_write(&mut self, number: u64, line: &str) {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let circumstances =
+        let command_context =
             CommandContext { write_id: Some(WriteId { origin: 9, number }), ..CommandContext::background_at(NOW_MS) };
-        run_on(&self.node, &mut self.session, &mut self.tools, &words, circumstances);
+        run_on(&self.node, &mut self.session, &mut self.tools, &words, command_context);
     }
 
     fn retention(&self) -> Retention {
@@ -34,9 +34,9 @@ impl TestNode {
     }
 
     fn retry_status_at_age(&self, number: u64, age_ms: u32) -> RetryStatus {
-        let circumstances = CommandContext::background_at(NOW_MS);
+        let command_context = CommandContext::background_at(NOW_MS);
         let options = rondache_store::keyspace::Options { retention: self.retention(), ..Default::default() };
-        let mut keyspace = Keyspace::with_options(&self.node.store, &NoObserver, circumstances, options);
+        let mut keyspace = Keyspace::with_options(&self.node.store, &NoObserver, command_context, options);
         keyspace.hold_shard(usize::from(slot()) % rondache_store::SHARDS);
         keyspace.retry_status(slot(), WriteId { origin: 9, number }, age_ms)
     }

@@ -219,7 +219,7 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
             let [is_resp3, no_touch, is_retry, is_unit, is_watched, reads_replica, is_noloop, is_tracked] =
                 std::array::from_fn(|flag| flag as u64 == number);
             let (db, age_ms, client, reader, patience, user) = (3, 4, number % 2, 5, LoadWaitMode::Retries, number % 3);
-            let manner = RequestOptions {
+            let request_options = RequestOptions {
                 db,
                 is_resp3,
                 no_touch,
@@ -235,7 +235,7 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
                 patience,
                 user,
             };
-            encoder.push_request(out, manner, number, b"r");
+            encoder.push_request(out, request_options, number, b"r");
         }
         encoder.finish(out);
     });

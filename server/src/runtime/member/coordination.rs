@@ -14,7 +14,7 @@ use rondache_cluster::{
         placement::Placer,
         settings::Settings,
     },
-    member::{Capacity, Member, MemberInfo, Standing, View, WEIGHT_ONE},
+    member::{Member, MemberInfo, MemberMemory, Standing, View, WEIGHT_ONE},
     ownership::PartitionPolicy,
     restart::{NodeRun, RestartMessage},
     storage::Event as StorageEvent,
@@ -107,7 +107,7 @@ pub(crate) struct Coordination {
     /// Whether `enter_cluster` has applied the cluster's parameters. The cluster thread may have joined earlier.
     pub(crate) has_entered: bool,
     /// The weight, zone and memory that this node has last announced.
-    announced: Option<(u32, String, Capacity)>,
+    announced: Option<(u32, String, MemberMemory)>,
 }
 
 impl Coordination {
@@ -115,7 +115,7 @@ impl Coordination {
     pub(crate) fn new(
         replication: Arc<Replication>,
         (slots, placer): (u16, Box<dyn Placer>),
-        remains: LastRunFiles,
+        last_run_files: LastRunFiles,
         me: &MemberInfo,
         joined: Option<(JoinedCluster, Arc<View>)>,
     ) -> Self {
@@ -130,7 +130,7 @@ impl Coordination {
         let coordinator = Coordinator::new(node.cluster.identity, settings, placer, fastrand::u64(..));
         let mut this = Self {
             announced: None,
-            restart: Restart::new(&node, remains),
+            restart: Restart::new(&node, last_run_files),
             stop: ClusterStop::default(),
             run: NodeRun::of(me),
             counted: LossCounts::default(),
@@ -291,7 +291,7 @@ impl Coordination {
     /// Publishes for the workers whether `partition-policy` allows writes, and whether writes can wait for replicas.
     fn publish_write_conditions(&self) {
         self.node.cluster.routing.set_refuses_writes(!self.coordinator.may_write());
-        self.node.cluster.awaited.set_possible_replica_count(self.coordinator.achievable_replica_count());
+        self.node.cluster.awaited.set_achievable_replica_count(self.coordinator.achievable_replica_count());
     }
 
     pub(crate) fn on_storage_event(&mut self, (slot, event): (u16, StorageEvent)) {
@@ -391,7 +391,7 @@ impl Coordination {
     /// Gossips this node's weight, zone and capacity for the placement, if they have changed.
     fn announce_placement_inputs(&mut self) {
         let settings = self.node.settings.load();
-        let capacity = Capacity {
+        let capacity = MemberMemory {
             bytes: settings.maxmemory_bytes,
             sets_weight: settings.cluster.weight.is_none(),
             whole_databases: self.whole_sizes.announced_sizes(),

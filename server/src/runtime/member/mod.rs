@@ -38,7 +38,7 @@ use std::{io, sync::Arc, thread, time::Duration};
 
 use rondache_cluster::{
     coordinator::placement::BalancedPlacer,
-    member::{Capacity, MemberInfo, WEIGHT_ONE},
+    member::{MemberInfo, MemberMemory, WEIGHT_ONE},
     membership::GossipSettings,
 };
 use rondache_config::cluster::ClusterSettings;
@@ -75,7 +75,7 @@ fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
         dir_id,
         addrs: own_addrs(&settings),
         weight: settings.cluster.weight.unwrap_or(WEIGHT_ONE),
-        capacity: Capacity {
+        capacity: MemberMemory {
             bytes: settings.maxmemory_bytes,
             sets_weight: settings.cluster.weight.is_none(),
             whole_databases: Vec::new(),
@@ -134,7 +134,7 @@ pub(crate) fn start(
     workers: &Workers,
     sockets: Sockets,
     seeds: Vec<Seed>,
-    (file, remains): (Option<ClusterFile>, LastRunFiles),
+    (file, last_run_files): (Option<ClusterFile>, LastRunFiles),
 ) -> io::Result<Vec<thread::JoinHandle<()>>> {
     let settings = node.settings.load();
     let stream_count = u16::try_from(settings.threads).unwrap_or(u16::MAX);
@@ -172,7 +172,7 @@ pub(crate) fn start(
     let joined = *started.net.joined.borrow();
     let joined = joined.map(|joined| (joined, started.net.view()));
     let mut coordination =
-        Coordination::new(replication.clone(), (SLOTS, Box::new(BalancedPlacer)), remains, &me, joined);
+        Coordination::new(replication.clone(), (SLOTS, Box::new(BalancedPlacer)), last_run_files, &me, joined);
     if !coordination.has_entered {
         coordination.publish_report_and_status(&mut Default::default(), &started.net);
     }

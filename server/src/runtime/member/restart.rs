@@ -56,7 +56,7 @@ const REFUSED_SNAPSHOT_HINT: &str =
 /// The state of a node from its start until every slot has an owner, including the loading of its snapshot.
 #[derive(Debug)]
 pub(super) struct Restart {
-    remains: LastRunFiles,
+    last_run_files: LastRunFiles,
     /// Whether this node has made a new cluster.
     is_founder: bool,
     /// What each live member, including this node, has announced about its snapshot and its last run.
@@ -88,12 +88,12 @@ enum Phase {
 }
 
 impl Restart {
-    pub(super) fn new(node: &Node, remains: LastRunFiles) -> Self {
+    pub(super) fn new(node: &Node, last_run_files: LastRunFiles) -> Self {
         node.snapshots.is_restarting.store(true, Relaxed);
-        node.snapshots.is_loading.store(remains.is_alone && remains.snapshot.is_some(), Relaxed);
+        node.snapshots.is_loading.store(last_run_files.is_alone && last_run_files.snapshot.is_some(), Relaxed);
         node.snapshots.state.lock().run_at_start = LastRun::read_recorded_run(&node.settings.load());
         Self {
-            remains,
+            last_run_files,
             is_founder: false,
             offers: BTreeMap::new(),
             offered: None,
@@ -108,13 +108,14 @@ impl Restart {
     }
 
     pub(super) fn is_alone(&self) -> bool {
-        self.remains.is_alone
+        self.last_run_files.is_alone
     }
 
     /// Whether a node that starts its cluster has to leave the slots unclaimed at first, because snapshots may restore
     /// them.
     pub(super) fn may_restore(&self) -> bool {
-        self.remains.snapshot.is_some() || !self.remains.is_alone && self.remains.offer.served.is_some()
+        self.last_run_files.snapshot.is_some()
+            || !self.last_run_files.is_alone && self.last_run_files.offer.served.is_some()
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -127,11 +128,11 @@ impl Coordination {
     pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs) {
         let restart = &mut self.restart;
         (restart.is_founder, restart.last_offer_at) = (role == JoinedAs::Founder, clock::instant());
-        if restart.remains.cluster.is_some_and(|before| before != cluster) {
-            restart.remains.offer = Offer::default();
+        if restart.last_run_files.cluster.is_some_and(|before| before != cluster) {
+            restart.last_run_files.offer = Offer::default();
         }
-        restart.remains.cluster = Some(cluster);
-        restart.offers.insert(self.node.cluster.identity, restart.remains.offer.clone());
+        restart.last_run_files.cluster = Some(cluster);
+        restart.offers.insert(self.node.cluster.identity, restart.last_run_files.offer.clone());
         self.discard_snapshot_if_outdated(true);
         if role != JoinedAs::Member && !self.restart.may_restore() {
             self.claim_vacant_slots(&SlotBits::from_predicate(|slot| slot < self.coordinator.table().slots()), false);
@@ -142,7 +143,8 @@ impl Coordination {
     /// snapshots become unusable, so this node has to load its keys and save them anew.
     pub(super) fn must_finish_restart(&self) -> bool {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
-        let has_keys = restart.remains.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
+        let has_keys =
+            restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
         // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
         let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members.load(Relaxed);
         restart.phase == Phase::Vacant && has_keys && may_have_begun
@@ -164,7 +166,7 @@ impl Coordination {
     /// snapshots are outdated, and all members begin to delete their strings and hashes, except in whole databases.
     fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
-        let (cluster, offers) = (self.restart.remains.cluster, &[offer]);
+        let (cluster, offers) = (self.restart.last_run_files.cluster, &[offer]);
         let verdict = |file| {
             judge_freshness(FreshnessEvidence::Saved { file, cluster, offers, is_vacant: true, awaits_members: false })
         };
@@ -196,12 +198,12 @@ impl Coordination {
         }
         // Send no `Offer` while this node has yet to load all slots from a standalone `dump.rdb`, which an `Offer`
         // cannot describe. Without the offer, a joining node waits and claims no slots.
-        let has_all =
-            restart.remains.has_standalone_dump_to_load() || restart.remains.is_alone && restart.loading.is_some();
+        let has_all = restart.last_run_files.has_standalone_dump_to_load()
+            || restart.last_run_files.is_alone && restart.loading.is_some();
         let may_offer = restart.phase == Phase::Vacant && !has_all;
         if may_offer && restart.offered.is_none_or(|at| clock::since(at) >= SNAPSHOT_OFFER_INTERVAL) {
             restart.offered = Some(clock::instant());
-            self.broadcast(RestartMessage::Offer(Box::new(self.restart.remains.offer.clone())));
+            self.broadcast(RestartMessage::Offer(Box::new(self.restart.last_run_files.offer.clone())));
         }
         let restart = &mut self.restart;
         if let Some((slots, mut outcome)) = restart.loading.take() {
@@ -223,7 +225,7 @@ impl Coordination {
             }
             Phase::Opened(at) if clock::since(at) >= BRIEF_MEMBER_WAIT => {
                 restart.phase = Phase::Over;
-                self.broadcast(RestartMessage::Opened(Box::new(self.restart.remains.offer.clone())));
+                self.broadcast(RestartMessage::Opened(Box::new(self.restart.last_run_files.offer.clone())));
             }
             Phase::Opened(_) | Phase::Over => {}
         }
@@ -261,14 +263,14 @@ impl Coordination {
     fn load_or_claim_own_slots(&mut self) {
         let (me, table, sources) =
             (self.node.cluster.identity, self.coordinator.table(), RestoreSources::of(&self.restart.offers));
-        let remains = &mut self.restart.remains;
-        let has_all = remains.has_standalone_dump_to_load();
+        let last_run_files = &mut self.restart.last_run_files;
+        let has_all = last_run_files.has_standalone_dump_to_load();
         let share = |has_keys: bool| {
             let is_mine = |slot| if has_all { has_keys } else { sources.claimant(slot) == Some((me, has_keys)) };
             SlotBits::from_predicate(|slot| slot < table.slots() && table.owner(slot).is_none() && is_mine(slot))
         };
         let (filled, empty) = (share(true), share(false));
-        let Some(found) = remains.snapshot.take_if(|_| filled.iter().next().is_some()) else {
+        let Some(found) = last_run_files.snapshot.take_if(|_| filled.iter().next().is_some()) else {
             return self.claim_vacant_slots(
                 &SlotBits::from_predicate(|slot| filled.contains(slot) || empty.contains(slot)),
                 false,
@@ -299,13 +301,13 @@ impl Coordination {
     /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports unusable
     /// snapshots and slots that start empty as data loss. `has_keys`: the slots were loaded from a snapshot.
     fn claim_vacant_slots(&mut self, slots: &SlotBits, has_keys: bool) {
-        let (count, remains) = (slots.iter().count() as u64, &mut self.restart.remains);
+        let (count, last_run_files) = (slots.iter().count() as u64, &mut self.restart.last_run_files);
         let problems = self.node.cluster.problems.clone();
-        for refusal in remains.refusals.drain(..) {
+        for refusal in last_run_files.refusals.drain(..) {
             problems.raise_loss(DataLossKind::RefusedSnapshots, 1, &refusal, REFUSED_SNAPSHOT_HINT);
         }
         let was_keeping_keys = !self.restart.is_founder
-            && (!remains.is_alone || files::stop_snapshot_path(&self.node.settings.load()).is_some());
+            && (!last_run_files.is_alone || files::stop_snapshot_path(&self.node.settings.load()).is_some());
         if count > 0 {
             self.begin_serving();
         }
@@ -336,7 +338,7 @@ impl Coordination {
         self.discard_snapshot_if_outdated(false);
         // Report an unusable snapshot as a problem, not as data loss: other members have its keys, or have reported the
         // loss.
-        for refusal in self.restart.remains.refusals.drain(..) {
+        for refusal in self.restart.last_run_files.refusals.drain(..) {
             self.node.cluster.problems.raise(problems::ONE_TIME_PROBLEM_TTL, refusal, REFUSED_SNAPSHOT_HINT);
         }
         self.begin_serving();
@@ -404,21 +406,21 @@ impl Coordination {
     /// Gives up loading the snapshot if the members' offers show that it may be outdated, or if every slot already has
     /// an owner.
     fn discard_snapshot_if_outdated(&mut self, awaits_members: bool) {
-        let Restart { remains, offers, phase, .. } = &mut self.restart;
-        let Some(found) = remains.snapshot.take() else { return };
+        let Restart { last_run_files, offers, phase, .. } = &mut self.restart;
+        let Some(found) = last_run_files.snapshot.take() else { return };
         let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *phase == Phase::Vacant);
         match judge_freshness(FreshnessEvidence::Saved {
             file: &found.file,
-            cluster: remains.cluster,
+            cluster: last_run_files.cluster,
             offers,
             is_vacant,
             awaits_members,
         }) {
-            Verdict::Serve(_) | Verdict::Wait => remains.snapshot = Some(found),
+            Verdict::Serve(_) | Verdict::Wait => last_run_files.snapshot = Some(found),
             Verdict::Flush(doubt @ StalenessReason::NotVacant) => {
                 tracing::info!("{} is not loaded: {doubt}", found.path.display())
             }
-            Verdict::Flush(doubt) => remains.refuse(&self.node.settings.load(), &found.path, &doubt),
+            Verdict::Flush(doubt) => last_run_files.refuse(&self.node.settings.load(), &found.path, &doubt),
         }
     }
 

@@ -45,10 +45,10 @@ pub(super) struct StatusPublisher {
     rebalancing: Option<RebalanceStart>,
     /// When each member was first seen (Unix time in ms).
     first_seen_ms: HashMap<Identity, u64>,
-    /// The number of slots without an owner at the last status update. `orphans_logged` is the last such number that
-    /// two updates in a row have seen. A warning is logged only when `orphans_logged` grows.
+    /// The number of slots without an owner at the last status update. `stable_orphan_count` is the last such number that
+    /// two updates in a row have seen. A warning is logged only when `stable_orphan_count` grows.
     orphans_seen: usize,
-    orphans_logged: usize,
+    stable_orphan_count: usize,
 }
 
 /// A running rebalancing.
@@ -133,7 +133,7 @@ impl StatusPublisher {
     fn log_unowned_slots(&mut self) {
         let orphans = self.slots.progress.orphans;
         if std::mem::replace(&mut self.orphans_seen, orphans) == orphans
-            && std::mem::replace(&mut self.orphans_logged, orphans) < orphans
+            && std::mem::replace(&mut self.stable_orphan_count, orphans) < orphans
         {
             tracing::warn!(
                 slots = orphans,

@@ -192,32 +192,34 @@ impl LastRunFiles {
         let before = saved.and_then(|saved| saved.before.as_mut());
         let is_alone =
             settings.cluster.join.is_empty() && before.as_ref().is_none_or(|before| before.members.is_empty());
-        let mut remains = Self { is_alone, cluster: before.as_ref().map(|before| before.facts.id), ..Self::default() };
+        let mut last_run_files =
+            Self { is_alone, cluster: before.as_ref().map(|before| before.facts.id), ..Self::default() };
         if !settings.cluster.is_saved {
-            return Ok(remains);
+            return Ok(last_run_files);
         }
         let last = node_file_path(settings, "run").and_then(|path| LastRun::read(&path));
-        if let Some(LastRun { run, is_cut_off, ended, .. }) = last.filter(|last| Some(last.cluster) == remains.cluster)
+        if let Some(LastRun { run, is_cut_off, ended, .. }) =
+            last.filter(|last| Some(last.cluster) == last_run_files.cluster)
         {
-            (remains.offer.served, remains.offer.was_cut_off) = (Some(run), is_cut_off);
+            (last_run_files.offer.served, last_run_files.offer.was_cut_off) = (Some(run), is_cut_off);
             let (at_ms, stayed) = ended.unwrap_or_default();
             // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
             // back, and count for the quorum.
             for SavedMember { info, .. } in before.into_iter().flat_map(|before| &mut before.members) {
                 info.is_leaving &= NodeRun::of(info).is_none_or(|run| !stayed.contains(&run));
             }
-            remains.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
+            last_run_files.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
         }
         let modified = |path: &PathBuf| disk::metadata(path).ok().map(|file| file.modified_us);
         let dump = dump_path(settings);
         if let Some(stop) = node_file_path(settings, "rdb").filter(|stop| disk::exists(stop)) {
             let has_successor = is_alone && modified(&dump) > modified(&stop);
-            remains.accept_or_refuse_snapshot(settings, &stop, has_successor)?;
+            last_run_files.accept_or_refuse_snapshot(settings, &stop, has_successor)?;
             if !has_successor {
                 if is_alone && disk::exists(&dump) {
                     tracing::warn!("{} is not loaded, because {} is newer", dump.display(), stop.display());
                 }
-                return Ok(remains);
+                return Ok(last_run_files);
             }
         }
         if disk::exists(&dump) {
@@ -229,13 +231,13 @@ impl LastRunFiles {
                      flags, or 'touch {dump}' to load the older keys"
                 ));
             }
-            remains.accept_or_refuse_snapshot(
+            last_run_files.accept_or_refuse_snapshot(
                 settings,
                 &dump,
                 node_file_path(settings, REFUSED_SNAPSHOT_EXTENSION).iter().any(is_newer),
             )?;
         }
-        Ok(remains)
+        Ok(last_run_files)
     }
 
     /// Accepts a snapshot file for loading, or records why it is refused. `has_successor`: a newer snapshot exists.

@@ -105,9 +105,10 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
     let age_s = clock::unix_us().saturating_sub(modified_us) / 1_000_000;
     tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
     node.snapshots.bytes_total.store(len, Relaxed);
-    let circumstances = CommandContext { role: ExpiryRole::Replica, ..CommandContext::background_at(clock::unix_ms()) };
+    let command_context =
+        CommandContext { role: ExpiryRole::Replica, ..CommandContext::background_at(clock::unix_ms()) };
     let options = Options { access_policy: settings.access_policy(), ..Options::default() };
-    let ks = Keyspace::with_options(&node.store, &NoObserver, circumstances, options);
+    let ks = Keyspace::with_options(&node.store, &NoObserver, command_context, options);
     let room = if node.memory.is_limited() { len.min(settings.maxmemory_bytes / 8) } else { len };
     let mut loader = Loader {
         node,

@@ -158,7 +158,7 @@ impl SimNode {
         let settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
         let path = saved::file_name(BUS_PORT);
         let mut file = ClusterFile { before: SavedCluster::read(&path).expect("a whole file"), path };
-        let remains = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
+        let last_run_files = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
         let saved = file.before.unwrap_or_else(|| SavedCluster {
             name: String::new(),
             facts: ClusterFacts { id: ClusterId(1), hash_seed: HASH_SEED, whole_databases },
@@ -193,7 +193,7 @@ impl SimNode {
             coordination: Coordination::new(
                 replication.clone(),
                 (options.slots, Box::new(RendezvousPlacer)),
-                remains,
+                last_run_files,
                 &me,
                 None,
             ),

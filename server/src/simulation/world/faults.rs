@@ -21,7 +21,7 @@ const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::simulation) enum Guarantee {
     /// No key shows a value that was replaced or deleted.
-    NoLie,
+    NoOutdatedValue,
     /// Keys that no client has written since the first fault are still there.
     OldKeysStay,
     /// Nothing that was acknowledged is lost.
@@ -76,11 +76,11 @@ impl Faults {
             }
         };
         match self.faulty.len() <= replicas {
-            _ if options.lacks_memory => Guarantee::NoLie,
+            _ if options.lacks_memory => Guarantee::NoOutdatedValue,
             _ if is_exact => Guarantee::Linearizable,
             true => Guarantee::OldKeysStay,
             false if options.policy == PartitionPolicy::Majority && self.killed.is_empty() => Guarantee::OldKeysStay,
-            false => Guarantee::NoLie,
+            false => Guarantee::NoOutdatedValue,
         }
     }
 

@@ -164,8 +164,8 @@ impl World {
         let is_reported = self.last_losses_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
         // A loss may be unreported: evictions are not reported, and a node's reports are gone when it ends.
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1 || self.ledger.has_lost_report;
-        let may_be_lost =
-            self.faults.expected_guarantee(&self.options) == Guarantee::NoLie && (is_reported || may_be_silent);
+        let may_be_lost = self.faults.expected_guarantee(&self.options) == Guarantee::NoOutdatedValue
+            && (is_reported || may_be_silent);
         for key in &self.ledger.keys {
             self.assert_old_value_gone(key, self.owner(key.slot), |at_ms| {
                 self.faults.may_have_lost_write(key.slot, at_ms..=at_ms)

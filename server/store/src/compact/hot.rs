@@ -52,14 +52,14 @@ pub(super) struct HotKeys {
     plain: HashSet<u64>,
     /// For each key in `plain`: its hash, the time until which its value stays uncompressed (ms), and the value's
     /// length. Bound: the caller limits `plain_bytes`.
-    by_time: VecDeque<(u64, u64, u32)>,
+    plain_until: VecDeque<(u64, u64, u32)>,
     pub(super) plain_bytes: u64,
 }
 
 impl HotKeys {
     /// Drains the queue of sampled reads, and counts them by key. Returns the reads whose keys have just become hot.
     pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now_ms: u64) -> Vec<CompressedRead> {
-        while let Some((hash, _, len)) = self.by_time.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms) {
+        while let Some((hash, _, len)) = self.plain_until.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms) {
             self.plain.remove(&hash);
             self.plain_bytes -= u64::from(len);
         }
@@ -77,7 +77,7 @@ impl HotKeys {
 
     pub(super) fn keep_uncompressed(&mut self, hash: u64, len: usize, now_ms: u64) {
         self.plain.insert(hash);
-        self.by_time.push_back((hash, now_ms + KEEP_UNCOMPRESSED_MS, len as u32));
+        self.plain_until.push_back((hash, now_ms + KEEP_UNCOMPRESSED_MS, len as u32));
         self.plain_bytes += len as u64;
     }
 

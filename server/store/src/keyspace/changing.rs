@@ -14,7 +14,7 @@ impl<'s> Keyspace<'s> {
         let table = &self.db_mut(key).table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
-        if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms)
+        if entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.command_context.now_ms)
             && !self.is_stale(key)
         {
             self.remove_expired_at(key, place);

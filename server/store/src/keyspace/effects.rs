@@ -49,11 +49,11 @@ impl<'s> Keyspace<'s> {
         if !self.store.records_effects() {
             return;
         }
-        let kind = if self.circumstances.client_id == 0 { ChangeKind::Lapse } else { kind };
-        let (store, at_ms, db) = (self.store, self.change_time_ms(), self.circumstances.db as u8);
+        let kind = if self.command_context.client_id == 0 { ChangeKind::Lapse } else { kind };
+        let (store, at_ms, db) = (self.store, self.change_time_ms(), self.command_context.db as u8);
         // On an owner, add 1, because it advances the slot's sequence number only after the command. A replica has
         // already advanced the number.
-        let is_uncounted = self.circumstances.role == ExpiryRole::Owner;
+        let is_uncounted = self.command_context.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
         shard.add_to_change_list(ChangeEntry { hash: key.hash, seq, at_ms, slot: key.slot, db, kind }, store.changes());
@@ -70,7 +70,7 @@ impl<'s> Keyspace<'s> {
     /// Records that a client tried to delete or change a missing key or field. A node on the other side of a partition
     /// may still have it.
     pub fn record_write_to_absent(&mut self, key: &Key<'_>) {
-        if self.circumstances.role == ExpiryRole::Owner && self.circumstances.client_id != 0 {
+        if self.command_context.role == ExpiryRole::Owner && self.command_context.client_id != 0 {
             self.add_to_change_list(key, ChangeKind::Absent);
         }
     }
@@ -100,7 +100,7 @@ impl<'s> Keyspace<'s> {
     #[inline]
     #[must_use]
     pub fn records_effects(&self) -> bool {
-        self.store.records_effects() && self.circumstances.role == ExpiryRole::Owner
+        self.store.records_effects() && self.command_context.role == ExpiryRole::Owner
     }
 
     /// Records an effect that does not result from the running command, such as an expiry.
@@ -111,7 +111,7 @@ impl<'s> Keyspace<'s> {
     }
 
     fn push_effect<'a>(&mut self, slot: u16, words: impl ExactSizeIterator<Item = &'a [u8]>) {
-        self.effects.pending.push((slot, self.circumstances.db, self.circumstances.now_ms), words);
+        self.effects.pending.push((slot, self.command_context.db, self.command_context.now_ms), words);
     }
 
     /// Called after a command: appends its effects to the replicas' streams. If the command changed something but its
@@ -188,7 +188,8 @@ impl<'s> Keyspace<'s> {
         let mut pending = std::mem::take(&mut self.effects.pending);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let retention = self.options.retention;
-        let forwarded = self.circumstances.write_id.zip(reply).map(|(id, reply)| RemoteWrite { id, reply, retention });
+        let forwarded =
+            self.command_context.write_id.zip(reply).map(|(id, reply)| RemoteWrite { id, reply, retention });
         for &(_, slot) in &pending.sort_by_slot() {
             if !self.holds(usize::from(slot) % SHARDS) {
                 continue;
@@ -206,7 +207,7 @@ impl<'s> Keyspace<'s> {
     /// writes of its pipeline: the DEL of a missing key would delete the value that the next command has set.
     pub fn remember_noop_write_reply(&mut self, slot: u16, reply: &[u8]) {
         let shard = usize::from(slot) % SHARDS;
-        let Some(id) = self.circumstances.write_id.filter(|_| self.holds(shard)) else { return };
+        let Some(id) = self.command_context.write_id.filter(|_| self.holds(shard)) else { return };
         let (forwarded, now_ms) = (RemoteWrite { id, reply, retention: self.options.retention }, self.now_ms());
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         self.shard_mut(shard).append_noop_write(slot, forwarded, now_ms, &mut wakes);
@@ -293,6 +294,6 @@ impl<'s> Keyspace<'s> {
     /// Whether this node may expire the key, which only the slot's owner does. The key's shard must be locked.
     #[inline]
     pub(crate) fn may_expire(&self, key: &Key<'_>) -> bool {
-        self.circumstances.role == ExpiryRole::Owner && self.shard(key.shard()).owned_slots().has(key.slot)
+        self.command_context.role == ExpiryRole::Owner && self.shard(key.shard()).owned_slots().has(key.slot)
     }
 }

@@ -269,12 +269,12 @@ impl<'s> Keyspace<'s> {
 
     #[inline]
     pub(crate) fn db(&self, key: &Key<'_>) -> Option<&Db> {
-        self.shard(key.shard()).db(self.circumstances.db)
+        self.shard(key.shard()).db(self.command_context.db)
     }
 
     #[inline]
     pub(crate) fn db_mut(&mut self, key: &Key<'_>) -> &mut Db {
-        let db = self.circumstances.db;
+        let db = self.command_context.db;
         self.shard_mut(key.shard()).db_mut(db)
     }
 }

@@ -196,7 +196,7 @@ pub struct Keyspace<'s> {
     pub(crate) observer: &'s dyn Observer,
     pub(crate) interest: &'s Interest,
     pub(crate) options: Options<'s>,
-    pub(crate) circumstances: CommandContext,
+    pub(crate) command_context: CommandContext,
     locks: Locks<'s>,
     lookups: LookupState,
     /// The statistics since the last `take_counts`.
@@ -210,8 +210,8 @@ pub struct Keyspace<'s> {
 impl<'s> Keyspace<'s> {
     /// Access to `store` with the default options, without a locked shard.
     #[must_use]
-    pub fn new(store: &'s Store, observer: &'s dyn Observer, circumstances: CommandContext) -> Self {
-        Self::with_options(store, observer, circumstances, Options::default())
+    pub fn new(store: &'s Store, observer: &'s dyn Observer, command_context: CommandContext) -> Self {
+        Self::with_options(store, observer, command_context, Options::default())
     }
 
     /// Access to `store`, without a locked shard.
@@ -220,7 +220,7 @@ impl<'s> Keyspace<'s> {
     pub fn with_options(
         store: &'s Store,
         observer: &'s dyn Observer,
-        circumstances: CommandContext,
+        command_context: CommandContext,
         options: Options<'s>,
     ) -> Self {
         let (counts_frequency, random) = (store.evictor.is_on(), Cell::new(options.random));
@@ -229,7 +229,7 @@ impl<'s> Keyspace<'s> {
             observer,
             interest: observer.interest(),
             options,
-            circumstances,
+            command_context,
             locks: Locks::default(),
             lookups: LookupState { counts_frequency, random, ..LookupState::default() },
             counts: KeyspaceCounts::default(),
@@ -241,15 +241,15 @@ impl<'s> Keyspace<'s> {
 
     /// Begins a command, and replaces the whole context of the previous one.
     #[inline]
-    pub fn begin_command(&mut self, circumstances: CommandContext) {
-        self.circumstances = circumstances;
+    pub fn begin_command(&mut self, command_context: CommandContext) {
+        self.command_context = command_context;
     }
 
     /// The context of the running command.
     #[inline]
     #[must_use]
     pub fn command_context(&self) -> &CommandContext {
-        &self.circumstances
+        &self.command_context
     }
 
     /// The options that apply to all commands of this keyspace.
@@ -261,14 +261,14 @@ impl<'s> Keyspace<'s> {
     /// Selects a database for the rest of the command.
     #[inline]
     pub fn select_db(&mut self, db: usize) {
-        self.circumstances.db = db;
+        self.command_context.db = db;
     }
 
     /// Runs `work` in another database.
     pub fn in_database<R>(&mut self, db: usize, work: impl FnOnce(&mut Self) -> R) -> R {
-        let selected = std::mem::replace(&mut self.circumstances.db, db);
+        let selected = std::mem::replace(&mut self.command_context.db, db);
         let result = work(self);
-        self.circumstances.db = selected;
+        self.command_context.db = selected;
         result
     }
 
@@ -305,14 +305,14 @@ impl<'s> Keyspace<'s> {
     #[inline]
     #[must_use]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
-        self.store.key(self.circumstances.db, bytes)
+        self.store.key(self.command_context.db, bytes)
     }
 
     /// The selected database.
     #[inline]
     #[must_use]
     pub fn database(&self) -> Database {
-        self.store.database(self.circumstances.db)
+        self.store.database(self.command_context.db)
     }
 
     /// The shards that may hold keys of a database.
@@ -324,7 +324,7 @@ impl<'s> Keyspace<'s> {
     /// The time of the running command (Unix time in ms).
     #[must_use]
     pub fn now_ms(&self) -> u64 {
-        self.circumstances.now_ms
+        self.command_context.now_ms
     }
 
     #[inline]
@@ -352,7 +352,7 @@ impl<'s> Keyspace<'s> {
 
     fn unlink_at(&mut self, key: &Key<'_>, place: Location) -> EntryBox {
         if self.store.snapshot.is_on() {
-            let db = self.circumstances.db;
+            let db = self.command_context.db;
             self.shard_mut(key.shard()).snapshot_large_values_before_write(db, Some(key.bytes));
         }
         let db = self.db_mut(key);
@@ -374,7 +374,7 @@ impl<'s> Keyspace<'s> {
             None => return 0,
         };
         let key = self.store.key(db, &bytes);
-        let selected = std::mem::replace(&mut self.circumstances.db, db);
+        let selected = std::mem::replace(&mut self.command_context.db, db);
         let entry = self.unlink_and_shrink(&key, place);
         self.store.evictor.flag_if_non_cache_data_evicted(entry.as_ref());
         // Do not free the entry in the background: a write is waiting for this memory.
@@ -382,7 +382,7 @@ impl<'s> Keyspace<'s> {
         self.counts.evicted += 1;
         self.record_background_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
         self.notify_background_change(&key, EventClass::EVICTED, "evicted");
-        self.circumstances.db = selected;
+        self.command_context.db = selected;
         key.hash
     }
 
@@ -391,7 +391,7 @@ impl<'s> Keyspace<'s> {
         let entry = self.unlink_at(key, place);
         self.free_entry(entry);
         self.counts.expired += 1;
-        if self.circumstances.role == ExpiryRole::Owner {
+        if self.command_context.role == ExpiryRole::Owner {
             self.record_background_effect(key, &[b"DEL", key.bytes]);
         }
         self.notify_background_change(key, EventClass::EXPIRED, "expired");
@@ -439,7 +439,7 @@ impl<'s> Keyspace<'s> {
     #[cold]
     fn note_compressed_read(&self, key: &Key<'_>) {
         if self.next_random() < u64::MAX / READS_PER_REPORT {
-            let read = CompressedRead { hash: key.hash, shard: key.shard() as u16, db: self.circumstances.db as u8 };
+            let read = CompressedRead { hash: key.hash, shard: key.shard() as u16, db: self.command_context.db as u8 };
             self.store.compaction.reports.add(read);
         }
     }
@@ -448,13 +448,13 @@ impl<'s> Keyspace<'s> {
     #[inline]
     fn initial_access_bits(&self) -> u32 {
         match self.options.access_policy {
-            AccessPolicy::Clock => (self.circumstances.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
+            AccessPolicy::Clock => (self.command_context.now_ms / 1000) as u32 & super::entry::ACCESS_MAX,
             AccessPolicy::Lfu { .. } => super::lfu::initial_access_bits(self.now_minutes()),
         }
     }
 
     fn now_minutes(&self) -> u32 {
-        (self.circumstances.now_ms / 60_000) as u32
+        (self.command_context.now_ms / 60_000) as u32
     }
 }
 
@@ -462,7 +462,7 @@ impl<'s> Keyspace<'s> {
     /// The entry of `key`, unless it has expired. Counts as an access, and as a hit or a miss.
     #[inline]
     pub fn read(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
-        self.read_with(key, self.circumstances.touch)
+        self.read_with(key, self.command_context.touch)
     }
 
     /// The entry of `key`, unless it has expired. Counts as a hit or a miss, and as an access only if `touch` is set.
@@ -478,7 +478,7 @@ impl<'s> Keyspace<'s> {
         self.sample_miss(key, touch, count(&self.lookups.misses));
         self.lookups.has_missed.set(true);
         if self.interest.events().contains(EventClass::KEY_MISS) {
-            self.observer.on_keyspace_event(EventClass::KEY_MISS, "keymiss", self.circumstances.db, key.bytes);
+            self.observer.on_keyspace_event(EventClass::KEY_MISS, "keymiss", self.command_context.db, key.bytes);
         }
         None
     }
@@ -515,7 +515,7 @@ impl<'s> Keyspace<'s> {
     /// Whether an entry is past its TTL and any `STALE` period. All commands treat such a key as missing.
     #[inline]
     pub(crate) fn has_expired(&self, entry: EntryRef<'_>) -> bool {
-        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.circumstances.now_ms)
+        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.command_context.now_ms)
             && self.is_past_stale_period(entry)
     }
 
@@ -587,9 +587,9 @@ impl<'s> Keyspace<'s> {
     /// Reports a change that no client caused, such as an expiry or an eviction. Clears the client id meanwhile, so
     /// that the current client gets a tracking invalidation even with NOLOOP.
     pub(crate) fn notify_background_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
-        let met_by = std::mem::take(&mut self.circumstances.client_id);
+        let met_by = std::mem::take(&mut self.command_context.client_id);
         self.notify_change(key, class, event);
-        self.circumstances.client_id = met_by;
+        self.command_context.client_id = met_by;
     }
 
     /// Reports a change to watching, blocked and caching clients, but publishes no event. The change list records it as
@@ -603,7 +603,7 @@ impl<'s> Keyspace<'s> {
     fn signal_modified_as(&mut self, key: &Key<'_>, kind: ChangeKind) {
         self.counts.changes += 1;
         self.add_to_change_list(key, kind);
-        let db = self.circumstances.db;
+        let db = self.command_context.db;
         let shard = self.shard_mut(key.shard());
         let observed = shard.watchers.is_some() || shard.waiters.is_some();
         if observed {
@@ -617,7 +617,7 @@ impl<'s> Keyspace<'s> {
             }
         }
         if self.interest.is_tracking() {
-            self.observer.on_key_invalidated(self.circumstances.client_id, db, key.bytes);
+            self.observer.on_key_invalidated(self.command_context.client_id, db, key.bytes);
         }
     }
 
@@ -625,14 +625,14 @@ impl<'s> Keyspace<'s> {
     #[inline]
     pub fn publish_event(&self, key: &Key<'_>, class: EventClass, event: &str) {
         if self.interest.events().intersects(class) {
-            self.observer.on_keyspace_event(class, event, self.circumstances.db, key.bytes);
+            self.observer.on_keyspace_event(class, event, self.command_context.db, key.bytes);
         }
     }
 
     /// If a read has found an expired key since the last call, deletes the expired keys among `keys` and returns
     /// `true`. On a replica it deletes nothing, and returns `false`.
     pub fn delete_found_expired(&mut self, keys: &[Key<'_>]) -> bool {
-        if !self.lookups.found_expired.replace(false) || self.circumstances.role == ExpiryRole::Replica {
+        if !self.lookups.found_expired.replace(false) || self.command_context.role == ExpiryRole::Replica {
             return false;
         }
         for key in keys {
@@ -652,7 +652,7 @@ impl<'s> Keyspace<'s> {
     /// If clients wait to take something from `key`, marks them to be served after the command, as if the key had
     /// changed. Returns whether there are any.
     pub fn mark_ready_if_awaited(&mut self, key: &Key<'_>) -> bool {
-        let db = self.circumstances.db;
+        let db = self.command_context.db;
         let waiters = self.shard(key.shard()).waiters.as_ref();
         let is_awaited = waiters.is_some_and(|waiters| waiters.has_consuming_waiters(db, key.bytes));
         if is_awaited {

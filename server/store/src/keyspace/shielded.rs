@@ -119,7 +119,7 @@ impl<'s> Keyspace<'s> {
             self.count_sampled_hit(key);
         }
         entry.deadline_ms().is_some_and(|deadline_ms| {
-            deadline_ms <= self.circumstances.now_ms + self.shield.due_window_ms
+            deadline_ms <= self.command_context.now_ms + self.shield.due_window_ms
                 || entry.marks().contains(Marks::IN_DOUBT)
         })
     }
@@ -141,7 +141,7 @@ impl<'s> Keyspace<'s> {
     }
 
     pub(super) fn wrapping_now(&self) -> WrappingTime {
-        WrappingTime::from_unix_ms(self.circumstances.now_ms)
+        WrappingTime::from_unix_ms(self.command_context.now_ms)
     }
 
     fn load_records_mut(&mut self, key: &Key<'_>) -> &mut LoadRecords {
@@ -153,7 +153,7 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the shield's load record for a key, if there is one.
     fn load_record_mut(&mut self, key: &Key<'_>) -> Option<&mut LoadRecord> {
-        let (db, invalidated, rule) = (self.circumstances.db, &self.store.invalidated, self.rule_of_fetched(key)?);
+        let (db, invalidated, rule) = (self.command_context.db, &self.store.invalidated, self.rule_of_fetched(key)?);
         let load = self.shard_mut(key.shard()).loads.as_mut()?.get(record_id(db, key))?;
         invalidated.apply_missed_invalidations(load, db, key.bytes, rule.effective_times());
         Some(load)
@@ -161,7 +161,7 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the shield's load record for a key, and creates it if needed. Returns `None` if there is no room for it.
     fn load_record_or_insert(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut LoadRecord> {
-        let (db, invalidated, now) = (self.circumstances.db, &self.store.invalidated, self.wrapping_now());
+        let (db, invalidated, now) = (self.command_context.db, &self.store.invalidated, self.wrapping_now());
         let name = record_id(db, key);
         let random = (self.lookups.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let now_ms = self.now_ms();
@@ -278,7 +278,7 @@ impl<'s> Keyspace<'s> {
         client: ReadingClient,
         fetch: Option<FetchOptions>,
     ) -> Option<ReadVerdict> {
-        let (now, db, tally) = (self.wrapping_now(), self.circumstances.db, &rule.tally);
+        let (now, db, tally) = (self.wrapping_now(), self.command_context.db, &rule.tally);
         let (share, times @ RuleTimes { lease_ms, .. }) =
             (self.store.local_share_of_limit(rule.options.loads_max), rule.effective_times());
         if found == KeyState::InDoubt && self.load_records_mut(key).untracked_load_doubt_ms(times, now) > 0 {
@@ -517,13 +517,13 @@ impl<'s> Keyspace<'s> {
         load.note_change(times, now);
         self.end_load(rule, useless, LoadEnd::Fruitless);
         if self.effects.is_transaction && self.shield.replaced.len() < UNDOABLE_REMOVALS_MAX {
-            self.shield.replaced.push((record_id(self.circumstances.db, key), before));
+            self.shield.replaced.push((record_id(self.command_context.db, key), before));
         }
     }
 
     /// If the running transaction has deleted the key, restores the shield's load record from before that deletion.
     fn undo_removal(&mut self, key: &Key<'_>) {
-        let name = record_id(self.circumstances.db, key);
+        let name = record_id(self.command_context.db, key);
         if let Some(at) = self.shield.replaced.iter().position(|(deleted, _)| *deleted == name) {
             let (_, before) = self.shield.replaced.swap_remove(at);
             self.load_record_mut(key).into_iter().for_each(|load| *load = before);
@@ -614,7 +614,7 @@ impl<'s> Keyspace<'s> {
     /// remembers for that long that the origin has none (negative caching). Returns `false` if the token is no longer
     /// valid or, without `absent_ms`, does not belong to the current lease.
     pub fn release_lease(&mut self, key: &Key<'_>, token: Token, absent_ms: Option<u32>) -> bool {
-        let (Some(rule), now, db) = (self.rule_of_fetched(key), self.wrapping_now(), self.circumstances.db) else {
+        let (Some(rule), now, db) = (self.rule_of_fetched(key), self.wrapping_now(), self.command_context.db) else {
             return false;
         };
         let gap_ms = self.untracked_change_doubt_ms(rule, key, token.leased_at());

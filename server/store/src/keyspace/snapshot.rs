@@ -90,7 +90,7 @@ impl<'s> Keyspace<'s> {
     /// snapshot if the value is too large to copy.
     #[cold]
     pub(crate) fn snapshot_before_write(&mut self, key: &Key<'_>) {
-        let (db, running) = (self.circumstances.db, &self.store().snapshot);
+        let (db, running) = (self.command_context.db, &self.store().snapshot);
         let shard = self.shard_mut(key.shard());
         shard.snapshot_large_values_before_write(db, Some(key.bytes));
         if shard.unsaved.as_mut().is_some_and(|unsaved| unsaved.claim_for_saving(db, key.slot, key.hash))

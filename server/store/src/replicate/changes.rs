@@ -183,7 +183,7 @@ impl Shard {
             if !has_room(slots.changes.len()) {
                 let lost = truncate_to_latest(&mut slots.changes, capacity / 2, whole);
                 for (state, seq) in slots.states.iter_mut().zip(lost) {
-                    state.listed_from = state.listed_from.max(seq);
+                    state.changes_complete_after = state.changes_complete_after.max(seq);
                 }
             }
         }
@@ -228,7 +228,7 @@ impl Shard {
             kind,
         };
         let state = slots.state_mut(slot);
-        let (history, at, complete_from) = (state.history(), state.at, state.listed_from.max(lost));
+        let (history, at, complete_from) = (state.history(), state.at, state.changes_complete_after.max(lost));
         ChangeList { history, at, complete_from, changes: listed.iter().map(change).collect() }
     }
 
@@ -292,7 +292,7 @@ impl ShardSlotStates {
             }
             if !is_kept && change.kind != Kind::Absent {
                 let state = self.state_mut(change.slot);
-                state.listed_from = state.listed_from.max(change.seq);
+                state.changes_complete_after = state.changes_complete_after.max(change.seq);
             }
             is_kept
         });

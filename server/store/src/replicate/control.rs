@@ -141,7 +141,7 @@ impl SlotControl<'_> {
     fn note_keys_lost(&mut self) {
         let state = self.state();
         state.at.seq += 1;
-        state.listed_from = state.at.seq;
+        state.changes_complete_after = state.at.seq;
     }
 
     /// Sets whether this node's ownership is provisional. While it is, its replicas do not count towards

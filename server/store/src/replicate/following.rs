@@ -97,7 +97,7 @@ impl SlotControl<'_> {
         if at.seq < state.at.seq {
             return Err(Refusal::Gap);
         }
-        (state.at, state.listed_from) = (at, at.seq);
+        (state.at, state.changes_complete_after) = (at, at.seq);
         self.set_role(Role::Replica);
         Ok(())
     }

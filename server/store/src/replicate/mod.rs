@@ -169,7 +169,7 @@ pub(crate) struct SlotState {
     /// The count of effects at which the present epoch began.
     start_seq: u64,
     /// The change list has the keys of all effects after this sequence number.
-    listed_from: u64,
+    changes_complete_after: u64,
     /// The slot's earlier epochs and last handoff. `None` if the data has had only one epoch.
     earlier: Option<Box<SlotHistory>>,
 }
@@ -230,9 +230,9 @@ impl SlotState {
     pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
         // A write of an older epoch is known to be present only if the change list reaches back to it. Keys that were
-        // written up to `listed_from` may have been lost.
+        // written up to `changes_complete_after` may have been lost.
         written.epoch == self.at.epoch
-            || written.seq > self.listed_from && self.history().epoch_ends(self.at.seq).any(is_in)
+            || written.seq > self.changes_complete_after && self.history().epoch_ends(self.at.seq).any(is_in)
     }
 }
 

@@ -294,9 +294,9 @@ impl Keyspace<'_> {
 
     #[inline(never)]
     fn record_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, is_drawn: bool) {
-        let (sampler, circumstances) = (&self.store().sampler, &self.circumstances);
-        let Some(mut state) = sampler.state.try_lock().filter(|_| circumstances.client_id != 0) else { return };
-        let (state, id) = (&mut *state, KeyId::new(key.hash, circumstances.db));
+        let (sampler, command_context) = (&self.store().sampler, &self.command_context);
+        let Some(mut state) = sampler.state.try_lock().filter(|_| command_context.client_id != 0) else { return };
+        let (state, id) = (&mut *state, KeyId::new(key.hash, command_context.db));
         if is_drawn {
             let weight = sampler.read_mask.load(Relaxed) + 1;
             let family = state.family_of(key.bytes, true);
@@ -307,16 +307,16 @@ impl Keyspace<'_> {
                 sampler.read_mask.store(2 * weight.min(1 << 30) - 1, Relaxed);
             }
         }
-        if !sampler.is_sampled(key.hash) || circumstances.role != ExpiryRole::Owner {
+        if !sampler.is_sampled(key.hash) || command_context.role != ExpiryRole::Owner {
             return;
         }
         state.events = state.events.saturating_add(1);
-        let Some(at) = sampler.find_or_add_record(state, id, key.bytes, circumstances.now_ms) else { return };
+        let Some(at) = sampler.find_or_add_record(state, id, key.bytes, command_context.now_ms) else { return };
         let missed = state.miniatures.simulate_read(
             at,
             found.map(|entry| move || size_and_deadline(entry)),
             touch,
-            circumstances.now_ms,
+            command_context.now_ms,
         );
         if missed != 0 {
             let weight = sampler.keys_per_sampled_key();
@@ -335,7 +335,7 @@ impl Keyspace<'_> {
         if latest_miss.matches_hash(key.hash) && event == "set" && latest_miss.note_load(self.now_ms()) {
             self.record_stampede(key);
         }
-        if self.store().sampler.is_sampled(key.hash) && self.circumstances.role == ExpiryRole::Owner {
+        if self.store().sampler.is_sampled(key.hash) && self.command_context.role == ExpiryRole::Owner {
             self.record_change(key, class);
         }
     }
@@ -343,7 +343,7 @@ impl Keyspace<'_> {
     #[cold]
     fn record_stampede(&self, key: &Key<'_>) {
         if let Some(mut state) =
-            self.store().sampler.state.try_lock().filter(|_| self.circumstances.role == ExpiryRole::Owner)
+            self.store().sampler.state.try_lock().filter(|_| self.command_context.role == ExpiryRole::Owner)
         {
             let family = state.family_of(key.bytes, true);
             state.families.count_stampede(family);
@@ -355,7 +355,7 @@ impl Keyspace<'_> {
         let (sampler, now_ms) = (&self.store().sampler, self.now_ms());
         let found = self.peek_including_expired(key).map(size_and_deadline);
         let Some(mut state) = sampler.state.try_lock() else { return };
-        let (state, id) = (&mut *state, KeyId::new(key.hash, self.circumstances.db));
+        let (state, id) = (&mut *state, KeyId::new(key.hash, self.command_context.db));
         state.events = state.events.saturating_add(1);
         if let Some(found) = found {
             if let Some(at) = sampler.find_or_add_record(state, id, key.bytes, now_ms) {
@@ -363,7 +363,7 @@ impl Keyspace<'_> {
             }
         } else if let Some(at) = state.miniatures.find(id) {
             // Apply only a client's deletion to the simulated caches. They evict and expire keys on their own.
-            match class.intersects(EventClass::EVICTED | EventClass::EXPIRED) && self.circumstances.client_id == 0 {
+            match class.intersects(EventClass::EVICTED | EventClass::EXPIRED) && self.command_context.client_id == 0 {
                 true => state.miniatures.mark_not_stored(at),
                 false => state.miniatures.simulate_delete(at),
             }

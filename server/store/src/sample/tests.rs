@@ -40,9 +40,10 @@ impl Cache {
             while !sweeper.step(&mut ks).ends_round {}
             self.len -= ks.counts().expired as usize;
         }
-        let circumstances = CommandContext { touch: true, client_id: 1, ..CommandContext::background_at(self.now_ms) };
+        let command_context =
+            CommandContext { touch: true, client_id: 1, ..CommandContext::background_at(self.now_ms) };
         let options = Options { random: self.rng.u64(..), ..Options::default() };
-        let mut ks = Keyspace::with_options(&self.store, &NoObserver, circumstances, options);
+        let mut ks = Keyspace::with_options(&self.store, &NoObserver, command_context, options);
         while self.len > self.len_max && ks.evict_s3fifo(Candidates::ALL, &mut self.rng) {
             self.len -= 1;
         }

@@ -130,7 +130,7 @@ pub struct LoadRecord {
     holder_wait_ends_ms: u16,
     /// The number of the last INVALIDATE that this state has taken into account.
     pub(super) invalidation: u16,
-    marks: LoadFlags,
+    flags: LoadFlags,
 }
 
 /// A lease token, which FETCH returns and FILL presents. It is valid until the key is next written or deleted.
@@ -218,25 +218,25 @@ impl LoadRecord {
     /// Whether a client is loading the key.
     #[must_use]
     pub(crate) fn is_leased(&self, lease_ms: u32, now: WrappingTime) -> bool {
-        self.marks.contains(LoadFlags::LEASED) && self.leased_at.is_within(lease_ms, now)
+        self.flags.contains(LoadFlags::LEASED) && self.leased_at.is_within(lease_ms, now)
     }
 
     /// Whether the next SET is that of a client that has loaded the key.
     #[must_use]
     pub(crate) fn expects_set(&self, lease_ms: u32, now: WrappingTime) -> bool {
-        !self.marks.contains(LoadFlags::LOAD_ENDED) && self.nil_at.is_within(lease_ms, now)
+        !self.flags.contains(LoadFlags::LOAD_ENDED) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether a GET has returned nil so recently that its client's SET may still come.
     #[must_use]
     pub(crate) fn may_be_loading_string(&self, lease_ms: u32, now: WrappingTime) -> bool {
-        self.marks.contains(LoadFlags::WANTS_STRING) && self.nil_at.is_within(lease_ms, now)
+        self.flags.contains(LoadFlags::WANTS_STRING) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether the origin is known to have no value.
     #[must_use]
     pub(crate) fn is_absent_at_origin(&self, now: WrappingTime) -> bool {
-        self.marks.contains(LoadFlags::ABSENT) && WrappingTime(self.holder).is_after(now)
+        self.flags.contains(LoadFlags::ABSENT) && WrappingTime(self.holder).is_after(now)
     }
 
     /// Records that a reply has shown that the key exists.
@@ -279,7 +279,7 @@ impl LoadRecord {
             return ReadVerdict::Lease;
         }
         if is_leased && self.is_holders_second_read(found, reader) {
-            self.marks |= LoadFlags::ASKED_TWICE;
+            self.flags |= LoadFlags::ASKED_TWICE;
             self.note_nil_reply(now, now);
             return ReadVerdict::Lease;
         }
@@ -299,7 +299,7 @@ impl LoadRecord {
     /// expired without a value (the origin may be down).
     fn is_holders_second_read(&self, found: KeyState, reader: Reader) -> bool {
         self.is_held_by(reader)
-            && !self.marks.intersects(LoadFlags::ASKED_TWICE | LoadFlags::TOKEN)
+            && !self.flags.intersects(LoadFlags::ASKED_TWICE | LoadFlags::TOKEN)
             && found != KeyState::InDoubt
             && self.fruitless_ms == 0
     }
@@ -328,8 +328,8 @@ impl LoadRecord {
         if self.fruitless_ms > 0 {
             return 0;
         }
-        self.marks.set(LoadFlags::CONTENDED, self.marks.contains(LoadFlags::CONTENDED) || !self.is_held_by(reader));
-        if self.marks.contains(LoadFlags::CONTENDED) {
+        self.flags.set(LoadFlags::CONTENDED, self.flags.contains(LoadFlags::CONTENDED) || !self.is_held_by(reader));
+        if self.flags.contains(LoadFlags::CONTENDED) {
             return self.leased_at.left_ms(times.wait_ms, now);
         }
         if self.holder_wait_ends_ms == 0 {
@@ -342,9 +342,9 @@ impl LoadRecord {
         let since_first_ms = u32::from(self.fruitless_ms) + now.since_ms(self.leased_at);
         self.fruitless_ms =
             if self.has_lease_just_expired(lease_ms, now) { saturate_to_u16(since_first_ms) } else { 0 };
-        self.marks -= LoadFlags::CONTENDED | LoadFlags::ASKED_TWICE | LoadFlags::ABSENT;
-        self.marks |= LoadFlags::LEASED;
-        self.marks.set(LoadFlags::TOKEN, reader.has_token);
+        self.flags -= LoadFlags::CONTENDED | LoadFlags::ASKED_TWICE | LoadFlags::ABSENT;
+        self.flags |= LoadFlags::LEASED;
+        self.flags.set(LoadFlags::TOKEN, reader.has_token);
         // Give each lease a distinct timestamp, so that its token differs from the previous one.
         self.leased_at = if now.is_after(self.leased_at) { now } else { self.leased_at.after_ms(1) };
         (self.holder, self.holder_wait_ends_ms) = (reader.id, 0);
@@ -357,7 +357,7 @@ impl LoadRecord {
     /// own lease.
     pub(crate) fn take_tokenless_lease(&mut self) -> Option<Lease> {
         let lease = self.lease().filter(|lease| !lease.has_token)?;
-        self.marks -= LoadFlags::LEASED;
+        self.flags -= LoadFlags::LEASED;
         Some(lease)
     }
 
@@ -366,7 +366,7 @@ impl LoadRecord {
     pub(crate) fn take_useless_lease(&mut self, times: RuleTimes, now: WrappingTime) -> Option<Lease> {
         let is_overdue = self.fruitless_ms > 0 || !self.leased_at.is_within(times.wait_ms, now);
         let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
-        self.marks -= LoadFlags::LEASED | LoadFlags::TOKEN;
+        self.flags -= LoadFlags::LEASED | LoadFlags::TOKEN;
         Some(lease)
     }
 
@@ -374,7 +374,7 @@ impl LoadRecord {
     /// the nil: now, or at the end of its wait.
     pub(crate) fn note_nil_reply(&mut self, until: WrappingTime, now: WrappingTime) {
         self.note_miss(until, now);
-        self.marks |= LoadFlags::WANTS_STRING;
+        self.flags |= LoadFlags::WANTS_STRING;
     }
 
     /// Records a miss of any read, after which the client may load the key. `until` is the end of its wait.
@@ -382,8 +382,8 @@ impl LoadRecord {
         if !self.expects_set(LEASE_MS_MAX, now) && self.lease().is_none() {
             self.leased_at = self.leased_at.later_of(now);
         }
-        if self.marks.contains(LoadFlags::LOAD_ENDED) {
-            self.marks -= LoadFlags::LOAD_ENDED | LoadFlags::WANTS_STRING;
+        if self.flags.contains(LoadFlags::LOAD_ENDED) {
+            self.flags -= LoadFlags::LOAD_ENDED | LoadFlags::WANTS_STRING;
         }
         self.nil_at = self.nil_at.later_of(until);
         if self.change_visible_at.is_after(now) {
@@ -396,13 +396,13 @@ impl LoadRecord {
     pub(crate) fn note_change(&mut self, times: RuleTimes, now: WrappingTime) {
         self.outdated_nil_at = self.nil_at;
         self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
-        self.marks.set(LoadFlags::CHANGED_DURING_LOAD, self.nil_at.is_within(times.lease_ms, now));
+        self.flags.set(LoadFlags::CHANGED_DURING_LOAD, self.nil_at.is_within(times.lease_ms, now));
         self.invalidate_tokens();
     }
 
     /// Invalidates all tokens issued so far. Also forgets a client's report that the origin has no value.
     pub(crate) fn invalidate_tokens(&mut self) {
-        self.marks -= LoadFlags::ABSENT;
+        self.flags -= LoadFlags::ABSENT;
         self.version = self.version.wrapping_add(1);
     }
 
@@ -457,8 +457,8 @@ impl LoadRecord {
     /// an update of the origin. The hash may be outdated only if it was deleted during a load, or a load began within
     /// `LAG` after a change.
     pub(crate) fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
-        let is_first = !self.marks.contains(LoadFlags::LOAD_ENDED) && self.leased_at.is_within(LEASE_MS_MAX, now);
-        let may_be_outdated = self.marks.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;
+        let is_first = !self.flags.contains(LoadFlags::LOAD_ENDED) && self.leased_at.is_within(LEASE_MS_MAX, now);
+        let may_be_outdated = self.flags.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;
         let doubt_ms = if may_be_outdated { self.outdated_nil_at.left_ms(times.lease_ms, now) } else { 0 };
         self.invalidate_tokens();
         FillOutcome { doubt_ms, lease: self.end_lease(), load_ms: is_first.then(|| now.since_ms(self.leased_at)) }
@@ -486,7 +486,7 @@ impl LoadRecord {
 
     /// Records that the origin has no value for the key, and caches this absence until `until`.
     pub(crate) fn note_absent_at_origin(&mut self, until: WrappingTime) {
-        self.marks |= LoadFlags::ABSENT;
+        self.flags |= LoadFlags::ABSENT;
         self.holder = until.0;
     }
 
@@ -499,13 +499,13 @@ impl LoadRecord {
     /// The last lease, unless it was ended. It may have timed out.
     #[must_use]
     pub fn lease(&self) -> Option<Lease> {
-        let has_token = self.marks.contains(LoadFlags::TOKEN);
-        self.marks.contains(LoadFlags::LEASED).then_some(Lease { given: self.leased_at, has_token })
+        let has_token = self.flags.contains(LoadFlags::TOKEN);
+        self.flags.contains(LoadFlags::LEASED).then_some(Lease { given: self.leased_at, has_token })
     }
 
     fn end_lease(&mut self) -> Option<Lease> {
         let lease = self.lease();
-        self.marks = (self.marks - (LoadFlags::LEASED | LoadFlags::TOKEN | LoadFlags::ABSENT)) | LoadFlags::LOAD_ENDED;
+        self.flags = (self.flags - (LoadFlags::LEASED | LoadFlags::TOKEN | LoadFlags::ABSENT)) | LoadFlags::LOAD_ENDED;
         lease
     }
 

@@ -15,7 +15,7 @@ pub struct SlotsAwaitingReplicas {
     /// Whether any bit may be set. If not, there is no need to check all words.
     has_any: AtomicBool,
     /// How many replicas a slot can have with the current members.
-    possible: AtomicUsize,
+    achievable: AtomicUsize,
 }
 
 impl Default for SlotsAwaitingReplicas {
@@ -23,7 +23,7 @@ impl Default for SlotsAwaitingReplicas {
         Self {
             words: (0..usize::from(SLOTS).div_ceil(WORD_BITS)).map(|_| AtomicU64::new(0)).collect(),
             has_any: AtomicBool::new(false),
-            possible: AtomicUsize::new(0),
+            achievable: AtomicUsize::new(0),
         }
     }
 }
@@ -31,13 +31,13 @@ impl Default for SlotsAwaitingReplicas {
 impl SlotsAwaitingReplicas {
     /// How many replicas a slot can have with the current members. 0 while the coordinator creates no replicas.
     #[must_use]
-    pub fn possible_replica_count(&self) -> usize {
-        self.possible.load(Relaxed)
+    pub fn achievable_replica_count(&self) -> usize {
+        self.achievable.load(Relaxed)
     }
 
     /// Sets how many replicas a slot can have.
-    pub fn set_possible_replica_count(&self, replicas: usize) {
-        self.possible.store(replicas, Relaxed);
+    pub fn set_achievable_replica_count(&self, replicas: usize) {
+        self.achievable.store(replicas, Relaxed);
     }
 
     /// Call this when a write waits for the slot's replicas.

@@ -22,7 +22,7 @@ const ROUNDS_BEFORE_BOOTSTRAP: u32 = 4;
 const ROUNDS_AWAITING_SILENT_MEMBERS: u32 = 8;
 /// A restarted node leaves restarting the cluster to a former member with a lower identity. After this many rounds of
 /// asking the seeds, the node stops waiting and restarts the cluster itself.
-const ROUNDS_AWAITING_OLDER_MEMBER: u32 = 16;
+const ROUNDS_AWAITING_LOWER_IDENTITY: u32 = 16;
 
 /// An address where a member of the cluster may be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +144,7 @@ impl BootstrapDecider {
         let is_behind = found.iter().any(|found| matches!(found, SeedProbeResult::SearchingNode(other) if *other < me));
         self.rounds
             >= match found.contains(&SeedProbeResult::Silence) {
-                _ if is_behind => ROUNDS_AWAITING_OLDER_MEMBER,
+                _ if is_behind => ROUNDS_AWAITING_LOWER_IDENTITY,
                 true => ROUNDS_AWAITING_SILENT_MEMBERS,
                 false => ROUNDS_BEFORE_BOOTSTRAP,
             }
@@ -235,7 +235,7 @@ mod tests {
             rounds(node(1), &[SeedProbeResult::Nobody, SeedProbeResult::Silence]),
             Some(ROUNDS_AWAITING_SILENT_MEMBERS)
         );
-        assert_eq!(rounds(node(2), &[SeedProbeResult::SearchingNode(node(1))]), Some(ROUNDS_AWAITING_OLDER_MEMBER));
+        assert_eq!(rounds(node(2), &[SeedProbeResult::SearchingNode(node(1))]), Some(ROUNDS_AWAITING_LOWER_IDENTITY));
         assert_eq!(rounds(node(1), &[SeedProbeResult::Nobody, SeedProbeResult::Refusal]), None);
         assert_eq!(
             rounds(node(1), &[SeedProbeResult::ForeignProcess]),
