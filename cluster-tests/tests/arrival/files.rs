@@ -251,9 +251,25 @@ fn export_without_a_quorum_succeeds_only_if_every_slot_has_a_holder() {
             assert!(is_done && text.contains("100 keys"), "{text}");
         } else {
             wait_until("the others are dead", || survivor.status()["live_members"] == 1);
-            assert!(refused_export(survivor).contains("reaches only 1 of 3 members"));
+            assert!(refused_export(survivor).contains("has no quorum"));
         }
     }
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn export_fails_at_one_of_two_nodes_that_has_dropped_its_keys() {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    let [first, second] = &cluster.nodes[..] else { panic!("two nodes") };
+    fill(&mut first.connect_raw(), 0..100);
+    first.connect_raw().assert_reply("WAIT 1 0", ":1|");
+    first.freeze();
+    wait_until("the second node serves alone", || second.status()["takeovers"]["provisional"] != 0);
+    second.freeze();
+    first.thaw();
+    wait_until("the first node has given up its keys", || first.status()["takeovers"]["cold"] != 0);
+    assert!(refused_export(first).contains("has no quorum"));
 }
 
 #[test]

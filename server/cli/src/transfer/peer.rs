@@ -48,9 +48,6 @@ pub(super) struct ServerConnection {
     members: VecDeque<String>,
     cluster_id: String,
     is_rondache: bool,
-    /// The `replicas` setting of a Rondache cluster: with up to this many members missing, no key is missing. 0 if the
-    /// user may not read the status.
-    replicas: usize,
 }
 
 impl ServerConnection {
@@ -58,9 +55,9 @@ impl ServerConnection {
     pub(super) fn connect(target: &Target) -> Result<Self> {
         let mut client = Client::connect(target).map_err(with_tls_hint)?;
         // If this first request breaks the connection, add a hint about TLS: only one side may be using it.
-        let (members, cluster_id, replicas) = match client.status() {
+        let (members, cluster_id) = match client.status() {
             Err(error) if error.is_unreachable() => return Err(with_tls_hint(error)),
-            status => status.map(|status| (status.members, status.cluster_id, status.replicas)).unwrap_or_default(),
+            status => status.map(|status| (status.members, status.cluster_id)).unwrap_or_default(),
         };
         let addrs = members.iter().filter_map(|member| member.addrs.for_clients(target.tls.is_some()));
         let members = addrs.filter(|_| members.len() > 1).map(|addrs| addrs.main.to_string()).collect();
@@ -73,7 +70,6 @@ impl ServerConnection {
             members,
             cluster_id,
             is_rondache: false,
-            replicas,
         };
         let version = peer.info_field("server", "redis_version")?;
         peer.has_pexpiretime =
@@ -194,17 +190,14 @@ impl ServerConnection {
     /// Fails if the server is a Rondache on the smaller side of a partition, and some slots have no holder there. Such a
     /// node serves these slots empty, although the other side still has their keys. Call this after reading.
     fn check_no_slot_is_cut_off(&mut self) -> Result<()> {
-        let fields = if self.is_rondache { self.info_fields("cluster")? } else { Vec::new() };
-        let count =
-            |field| fields.iter().find(|(name, _)| name == field).and_then(|(_, value)| value.parse::<usize>().ok());
-        match ["cluster_has_majority", "cluster_members_alive", "cluster_members"].map(count) {
-            [Some(0), Some(alive), Some(all)] if alive + self.replicas < all => Err(TransferError::Other(format!(
-                "{} reaches only {alive} of {all} members, so the copy would lack keys. Use another node, or 'rondache \
+        if self.is_rondache && self.info_field("cluster", "cluster_may_lack_keys")?.is_some_and(|field| field == "1") {
+            return Err(TransferError::Other(format!(
+                "{} has no quorum, and the missing members may have keys that it lacks. Use another node, or 'rondache \
                  forget' the members that have ended for good",
                 self.target.node
-            ))),
-            _ => Ok(()),
+            )));
         }
+        Ok(())
     }
 
     /// The databases that have keys, each with its number of keys.
@@ -348,7 +341,7 @@ fn with_tls_hint(error: ClientError) -> TransferError {
         }
         () if text.contains("certificate") => "see --server-cacert, --server-sni and --server-cert",
         () if error.is_unreachable() && !text.contains("refused") => {
-            "a port with TLS needs rediss://, and any other redis://"
+            "is the server frozen, or does only one side use TLS? A URL needs rediss:// for TLS, and --node needs --cacert"
         }
         () => return error.into(),
     };

@@ -71,6 +71,10 @@ pub struct DataLossCounts {
 }
 
 impl DataLossCounts {
+    pub(super) fn of(self, kind: DataLossKind) -> u64 {
+        self.counts[kind as usize]
+    }
+
     /// The name and the count of each [`DataLossKind`].
     pub fn by_kind(self) -> impl Iterator<Item = (&'static str, u64)> {
         ["empty_slots", "refused_snapshots", "doubtful_keys", "old_databases"].into_iter().zip(self.counts)

@@ -16,7 +16,7 @@ use rondache_protocol::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    problems::Problem,
+    problems::{DataLossCounts, DataLossKind, Problem},
     routing::{Route, Routing},
     survey::RecentTraffic,
 };
@@ -390,6 +390,14 @@ impl ClusterStatus {
         let wanted = self.replicas.min(holders.count().saturating_sub(1));
         let short = self.ranges.iter().filter(|range| range.replicas.iter().filter(is_live).count() < wanted);
         short.map(SlotRange::len).sum()
+    }
+
+    /// Whether members that this node cannot reach may have keys that it shows as missing. That needs a lack of quorum,
+    /// and slots that have begun empty or are about to. The survivor of two nodes has all keys, as their replica.
+    #[must_use]
+    pub fn may_be_cut_off_from_keys(&self, losses: DataLossCounts) -> bool {
+        let dead = self.members.iter().filter(|member| member.state == MemberState::Dead).count();
+        !self.has_majority && (dead > self.replicas || self.takeovers.cold + losses.of(DataLossKind::EmptySlots) > 0)
     }
 
     /// Why no further node should be stopped now. `None`: there is a quorum, all live members are active, and every

@@ -436,6 +436,8 @@ fn cluster_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("cluster_settled", u8::from(status.is_settled));
     report.field("cluster_is_warm", u8::from(status.is_warm));
     report.field("cluster_takeovers_cold", status.takeovers.cold);
+    let may_lack_keys = status.may_be_cut_off_from_keys(ctx.node.cluster.problems.losses());
+    report.field("cluster_may_lack_keys", u8::from(may_lack_keys));
 }
 
 fn cpu_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
