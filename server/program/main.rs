@@ -112,7 +112,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
     start::enter_dir(&settings)?;
-    settings.cluster.is_saved = true;
+    settings.cluster.has_own_process = true;
     limits::default_memory_limits_from_container(&mut settings);
     let running = RunningNode::start(settings.clone())?;
     let node = running.node().clone();

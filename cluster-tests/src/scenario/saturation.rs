@@ -22,7 +22,7 @@ const CLIENTS_PER_PROCESSOR: usize = 4;
 /// Counters that grow when nodes suspect each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SuspicionCounters {
-    /// How often a node's view of the members changed. A suspicion counts twice: when it begins, and when it ends.
+    /// How many times a node's view of the members changed. A suspicion counts twice: when it begins, and when it ends.
     pub view_changes: u64,
     /// Failovers of slots.
     pub takeovers: u64,

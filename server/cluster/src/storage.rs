@@ -40,8 +40,8 @@ pub enum EpochStartData {
     Continued,
     /// The data that this node had when the owner died.
     Failover,
-    /// Only the keys of the whole (not spread) database that lives in this slot. The slot's keys in other databases may
-    /// be outdated, and are dropped.
+    /// Only the keys of the database that has all its keys in this slot (see `whole-databases`). The slot's keys in
+    /// other databases may be outdated, and are dropped.
     WholeDatabase,
     /// Nothing. Present keys are dropped.
     Empty,

@@ -77,8 +77,9 @@ pub struct ClusterSettings {
     pub sentinel_port: u16,
     /// `sentinel-name`
     pub sentinel_name: String,
-    /// Whether the node saves its cluster's members in a file in `dir`. An embedded node does not.
-    pub is_saved: bool,
+    /// Whether the node runs as the `rondache` program, and is not embedded in a service. Only then does it keep files
+    /// in `dir`, watch its container's memory limit, and restart itself to merge into another cluster.
+    pub has_own_process: bool,
     /// `node-name`
     pub node_name: String,
     /// `cluster-name`. Nodes with different names never join each other.
@@ -147,7 +148,7 @@ impl Default for ClusterSettings {
             whole_databases: WholeDatabases::default(),
             sentinel_port: 0,
             sentinel_name: "mymaster".to_owned(),
-            is_saved: false,
+            has_own_process: false,
             node_name: String::new(),
             name: "rondache".to_owned(),
             secret_file: SecretFile::default(),

@@ -85,7 +85,7 @@ impl DemoCluster {
         self.nodes.iter().map(|node| node.addr().port()).collect()
     }
 
-    /// Starts a node on the first port that is free, and returns that port.
+    /// Starts a node on the first port that no node of the demo uses, and returns that port.
     fn add_node(&mut self) -> Result<u16, DemoError> {
         let ports = self.ports();
         let port = (self.first_port..self.first_port + DEMO_NODES_MAX).find(|port| !ports.contains(port));

@@ -56,7 +56,7 @@ pub struct Scripts {
 struct InterpreterCounters {
     /// The total memory of these interpreters.
     bytes: AtomicI64,
-    /// How often SCRIPT FLUSH or FUNCTION FLUSH has run. An interpreter from before the last flush is dropped.
+    /// How many times SCRIPT FLUSH or FUNCTION FLUSH has run. An interpreter from before the last flush is dropped.
     generation: AtomicU64,
 }
 

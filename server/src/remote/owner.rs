@@ -113,7 +113,7 @@ impl PeerConnection {
     /// Serves the peer until either side ends the connection.
     pub(crate) async fn run(mut self) {
         let Err(error) = self.serve().await;
-        self.serving.node.hub.tracking.remove_follower(&self.serving.late);
+        self.serving.node.hub.tracking.remove_subscribed_node(&self.serving.late);
         for (_, waiting) in std::mem::take(&mut self.serving.waiting) {
             self.serving.cancel_blocked_client(Some(waiting));
         }
@@ -259,12 +259,12 @@ impl LinkServer {
             kind::TRACK => {
                 let tracking = &self.node.hub.tracking;
                 if forward::decode_track(frame.payload).map_err(io::Error::other)? {
-                    tracking.add_follower(&self.late);
+                    tracking.add_subscribed_node(&self.late);
                     // Confirm the start of change reports only after registering, so that no later change goes
                     // unreported.
                     write_invalidation(Invalidation::Begun, out);
                 } else {
-                    tracking.remove_follower(&self.late);
+                    tracking.remove_subscribed_node(&self.late);
                 }
                 Ok(())
             }

@@ -78,7 +78,7 @@ pub(crate) struct Mover {
     turn_bytes: usize,
     /// Limits the unacknowledged bytes of slot copies, for each stream that the mover has used since it was last idle.
     windows: Vec<(Arc<Outgoing>, CongestionWindow)>,
-    /// How often `maintain` has done its periodic checks so far.
+    /// How many times `maintain` has done its periodic checks so far.
     check_count: u64,
     next_check_ms: u64,
     /// The next slot to be compared with its replicas.

@@ -89,7 +89,9 @@ pub(super) fn report_resource_problems(node: &Node, members: usize) {
     let fits = |limit: u64| {
         (1..=limit.saturating_sub(PROCESS_OVERHEAD_BYTES).max(limit / 4)).contains(&settings.maxmemory_bytes)
     };
-    if let Some(limit) = os::container_memory_limit_bytes().filter(|limit| settings.cluster.is_saved && !fits(*limit)) {
+    if let Some(limit) =
+        os::container_memory_limit_bytes().filter(|limit| settings.cluster.has_own_process && !fits(*limit))
+    {
         raise(
             format!("maxmemory does not keep this node below its container's memory limit of {}", human_size(limit)),
             "the kernel may kill it when it is full: lower maxmemory, or leave it unset",

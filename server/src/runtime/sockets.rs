@@ -74,7 +74,7 @@ impl Sockets {
     pub(super) fn ports_held_until_saved(&self, settings: &Settings) -> Vec<OwnedFd> {
         let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_standalone_redis();
         let main = self.clients.iter().filter(is_main).map(|port| port.socket.as_fd());
-        let admin = self.admin.iter().filter(|_| settings.cluster.is_saved).map(AsFd::as_fd);
+        let admin = self.admin.iter().filter(|_| settings.cluster.has_own_process).map(AsFd::as_fd);
         main.chain(admin).filter_map(|socket| socket.try_clone_to_owned().ok()).collect()
     }
 }

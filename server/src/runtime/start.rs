@@ -289,7 +289,7 @@ impl RunningNode {
         };
         self.threads.into_iter().for_each(join);
         self.workers.take_reserve_threads().into_iter().for_each(join);
-        if self.node.settings.load().cluster.is_saved
+        if self.node.settings.load().cluster.has_own_process
             && let Err(failure) = saving::save_at_shutdown(&self.node)
         {
             self.node.cluster.control.loss.get_or_init(|| failure);
@@ -386,7 +386,7 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
 /// port (port 0), at which other members could not find it again.
 fn read_cluster_file(settings: &Settings) -> Result<Option<ClusterFile>, StartError> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
-    if !settings.cluster.is_saved || port == 0 {
+    if !settings.cluster.has_own_process || port == 0 {
         return Ok(None);
     }
     let path = saved::file_name(port);

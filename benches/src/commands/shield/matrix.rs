@@ -24,7 +24,7 @@ use crate::proc::ServerSpec;
 use crate::proc::server::Dialect;
 
 const READ_WAVE_INTERVAL: Duration = Duration::from_millis(500);
-/// How often the writer changes the origin's row, deletes the key, and changes the row again during the reload.
+/// How many times the writer changes the origin's row, deletes the key, and changes the row again during the reload.
 const WRITE_ROUNDS: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -89,7 +89,7 @@ pub(crate) struct CircuitBreaker {
 struct Inner {
     phase: Phase,
     consecutive_failures: u32,
-    /// How often the breaker has opened since it was last closed. This decides how long it stays open.
+    /// How many times the breaker has opened since it was last closed. This decides how long it stays open.
     times_opened: u32,
     window: ErrorRateWindow,
 }

@@ -25,7 +25,7 @@ use crate::member::MemberInfo;
 pub struct MemberRecord {
     /// The member's own info.
     pub info: MemberInfo,
-    /// How often this run of the member came back after it had been declared dead.
+    /// How many times this run of the member came back after it had been declared dead.
     pub renewal: u32,
     /// For how long the member has been dead (ms), if it is.
     pub dead_for_ms: Option<u64>,
@@ -36,7 +36,7 @@ pub struct MemberRecord {
 pub struct Summary {
     /// The node and its generation.
     pub identity: Identity,
-    /// How often this run of the member came back after it had been declared dead.
+    /// How many times this run of the member came back after it had been declared dead.
     pub renewal: u32,
     /// The version of the member's info.
     pub version: u32,
@@ -61,7 +61,7 @@ pub enum Exchange {
     /// Not part of a push-pull: the sender suspects the receiver, which should refute that. Gossip reaches a suspect
     /// only by chance.
     Suspected {
-        /// How often the receiver has rejoined after being declared dead, as far as the sender knows.
+        /// How many times the receiver has rejoined after being declared dead, as far as the sender knows.
         renewal: u32,
         /// The receiver's SWIM incarnation number under suspicion. The receiver refutes by announcing a higher one.
         incarnation: u16,

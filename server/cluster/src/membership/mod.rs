@@ -125,7 +125,7 @@ impl Membership {
         &self.me
     }
 
-    /// How often the other members declared this running node dead, and it came back.
+    /// How many times the other members declared this running node dead, and it came back.
     #[must_use]
     pub fn refuted_deaths(&self) -> u64 {
         self.refuted_deaths

@@ -3,13 +3,16 @@
 //! `docs/ownership.md` states what must hold, and explains the protocol. The node, the simulation and the model checker
 //! all run this function.
 //!
-//! ```text
-//!             owner dead                  best holder, or all agree that none is left
-//!  Follower ◄────────────► Orphan ────────────────────────────────────────────────► Owner
-//!   ▲ ▲ └──────────────────────────── a handoff arrives ───────────────────────────► │ ▲
-//!   │ └──────────────────────────────── Transfer: the replicas have caught up ◄──────┤ │ it wins, or
-//!   └───── admitted or dismissed ────── Dispute: another node owns the slot, too ◄───┘─┘ the rival is dead
-//! ```
+//! | a node's state | when | its next state |
+//! |---|---|---|
+//! | follower | the owner dies | orphan |
+//! | orphan | the slot has a live owner again | follower |
+//! | orphan | this node has the best data, or all agree that no data is left | owner |
+//! | follower | a handoff arrives | owner |
+//! | owner | it hands the slot off, and the replicas have caught up | follower |
+//! | owner | another node owns the slot, too | dispute |
+//! | dispute | this node wins, or the rival is dead | owner |
+//! | dispute | the rival admits this node as a replica, or dismisses its data | follower |
 //!
 //! | module | holds |
 //! |---|---|

@@ -399,7 +399,7 @@ impl ReplicaAssigner<'_> {
                 crowded.push((slot, kept));
                 continue;
             }
-            for (item, node) in self.items_of(slot).zip(kept) {
+            for (item, node) in self.replica_indexes_of(slot).zip(kept) {
                 self.assign_to(item, node);
             }
         }
@@ -412,7 +412,7 @@ impl ReplicaAssigner<'_> {
     fn keep_best(&mut self, slot: u16, mut kept: Vec<u16>) {
         let mut excluded = Vec::new();
         self.apart = Separation::Zones;
-        for item in self.items_of(slot) {
+        for item in self.replica_indexes_of(slot) {
             self.excluded_nodes_or_zones(item, &mut excluded);
             let is_apart = |node: &u16| !excluded.contains(&self.draft.zones[usize::from(*node)]);
             let apart = self.loads.emptiest(kept.iter().copied().filter(is_apart));
@@ -602,7 +602,7 @@ impl ReplicaAssigner<'_> {
         (0..self.draft.replicas.len() as u32).filter(|item| self.needs_move(*item)).collect()
     }
 
-    fn items_of(&self, slot: u16) -> std::ops::Range<u32> {
+    fn replica_indexes_of(&self, slot: u16) -> std::ops::Range<u32> {
         let start = u32::from(slot) * self.draft.replica_count as u32;
         start..start + self.draft.replica_count as u32
     }

@@ -28,7 +28,7 @@ pub(crate) const HOLDERS_MAX: usize = 8;
 /// The strength of a claim to a slot. The greater claim wins. The fields are compared in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Claim {
-    /// How often a quorum has confirmed an owner of the slot.
+    /// How many times a quorum has confirmed an owner of the slot.
     pub firm: u64,
     /// The number of failovers and disputes since a quorum last confirmed an owner. 0: the claim is firm.
     pub provisional: u32,

@@ -200,7 +200,7 @@ pub struct KeyFamilyStats {
     pub keys_without_ttl: u64,
     /// Stored keys that no client has read.
     pub keys_never_read: u64,
-    /// How often several clients loaded the same missing key.
+    /// How many times several clients loaded the same missing key.
     pub stampedes: u64,
     pub(crate) causes: MissCauses,
     pub(crate) is_shielded: bool,

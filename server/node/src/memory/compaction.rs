@@ -87,7 +87,7 @@ pub struct CompactionStatus {
     throttles_clients: AtomicBool,
     /// The compactor's thread. It is unparked when keys are evicted, because the process may be growing.
     pub thread: OnceLock<Thread>,
-    /// How often the compactor has chosen a task and updated these flags. A waiting thread uses it to detect fresh
+    /// How many times the compactor has chosen a task and updated these flags. A waiting thread uses it to detect fresh
     /// flags.
     decisions: AtomicU64,
     /// The number of allocations that defragmentation has moved since the start.

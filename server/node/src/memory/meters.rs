@@ -334,7 +334,8 @@ impl Memory {
     /// Records the size of the buffer for replies that this worker's clients share.
     #[inline]
     pub fn count_reply_buffer(&self, bytes: usize) {
-        // Count only on the node's own threads. In an embedding service, buffers move between threads.
+        // The last size is kept per thread, so count only on the node's own threads. A service that embeds the node may
+        // move a buffer between its threads.
         if REPLY_BUFFER.get() != bytes && self.meters.this_thread_cell().is_some() {
             self.count_client_buffers(REPLY_BUFFER.replace(bytes), bytes);
         }

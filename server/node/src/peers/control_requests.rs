@@ -18,7 +18,7 @@ pub struct ControlRequests {
     pub stops_all: AtomicBool,
     /// The node's cluster and its live members. `None`: the node is in no cluster yet.
     pub membership: Mutex<Option<Membership>>,
-    /// How often `/readyz` has said that the node is leaving.
+    /// How many times `/readyz` has said that the node is leaving.
     pub readyz_refusals: AtomicU64,
     /// The error message if the node exits with a failure: it could not hand off its slots, or load its snapshot.
     pub loss: std::sync::OnceLock<String>,

@@ -582,7 +582,7 @@ pub struct GossipStats {
     pub datagrams_malformed: AtomicU64,
     /// Control messages dropped because the coordinator was behind.
     pub control_dropped: AtomicU64,
-    /// How often the others declared this node dead while it was running.
+    /// How many times the others declared this node dead while it was running.
     pub refuted_deaths: AtomicU64,
 }
 

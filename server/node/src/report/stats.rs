@@ -39,13 +39,13 @@ impl Counter {
 /// The counters of one command.
 #[derive(Debug, Default)]
 pub struct CommandCounters {
-    /// How often the command was executed.
+    /// How many times the command was executed.
     pub calls: Counter,
     /// The total execution time in ns.
     pub ns: Counter,
-    /// How often the command was refused before its execution.
+    /// How many times the command was refused before its execution.
     pub rejected: Counter,
-    /// How often the command's execution failed.
+    /// How many times the command's execution failed.
     pub failed: Counter,
     /// The distribution of its execution times. Created when the first time is recorded.
     pub(crate) times: OnceLock<Histogram>,

@@ -88,7 +88,7 @@ pub(crate) struct RetrySchedule {
     /// The pause before the next attempt. Set if an owner has no reply yet, and has asked for the request to be
     /// repeated.
     pub(crate) pause: Option<Duration>,
-    /// How often requests were rejected or lost. Determines the pause before the next attempt.
+    /// How many times requests were rejected or lost. Determines the pause before the next attempt.
     pub(crate) tries: u32,
     /// Frames sent so far.
     pub(crate) frames: u16,

@@ -59,11 +59,13 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
                     let _ = answer.send(Answer::Outdated(slots));
                 }
             }
-            ClusterMergeStep::Yield(winner) if !node.settings.load().cluster.is_saved => node.cluster.problems.raise(
-                problems::ONE_TIME_PROBLEM_TTL,
-                format!("this node's cluster has to merge into {}", winner.facts.id),
-                "restart the service that embeds this node",
-            ),
+            ClusterMergeStep::Yield(winner) if !node.settings.load().cluster.has_own_process => {
+                node.cluster.problems.raise(
+                    problems::ONE_TIME_PROBLEM_TTL,
+                    format!("this node's cluster has to merge into {}", winner.facts.id),
+                    "restart the service that embeds this node",
+                )
+            }
             ClusterMergeStep::Yield(winner) => {
                 tracing::warn!(
                     into = %winner.facts.id,

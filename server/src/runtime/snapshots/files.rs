@@ -82,7 +82,7 @@ fn node_file_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     let path = Path::new(&settings.dir).join(saved::file_name(port));
     let has_dir = || settings.cluster.configured.contains(&"dir") || path.with_extension("run").exists();
-    (settings.cluster.is_saved && has_dir()).then(|| path.with_extension(extension))
+    (settings.cluster.has_own_process && has_dir()).then(|| path.with_extension(extension))
 }
 
 /// The path for the snapshot of a planned stop. `None`: the node writes none.
@@ -194,7 +194,7 @@ impl LastRunFiles {
             settings.cluster.join.is_empty() && before.as_ref().is_none_or(|before| before.members.is_empty());
         let mut last_run_files =
             Self { is_alone, cluster: before.as_ref().map(|before| before.facts.id), ..Self::default() };
-        if !settings.cluster.is_saved {
+        if !settings.cluster.has_own_process {
             return Ok(last_run_files);
         }
         let last = node_file_path(settings, "run").and_then(|path| LastRun::read(&path));

@@ -146,7 +146,7 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
     if snapshots.is_restarting.load(Relaxed) || node.cluster.control.winner.get().is_some() {
         return Ok(());
     }
-    let (saves, parting, is_saved) = {
+    let (saves, parting, has_own_process) = {
         let (_idle, mut state) = (snapshots.saving.lock(), snapshots.state.lock());
         // Skip the final save only if SHUTDOWN has just saved. An unchanged `key_change_count` alone is not enough,
         // because it does not count changes of function libraries.
@@ -163,7 +163,7 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
     let (stayed, saved) = match parting.or(is_alone.then(alone)) {
         None => return Ok(()),
         Some(ClusterExit::Left(stayed)) => (stayed, Ok(())),
-        Some(_) if has_dump => (Vec::new(), if is_saved { Ok(()) } else { save_dump(node, true) }),
+        Some(_) if has_dump => (Vec::new(), if has_own_process { Ok(()) } else { save_dump(node, true) }),
         Some(ClusterExit::Stopped(stopped)) => {
             let _alone = snapshots.saving.lock();
             let path = files::stop_snapshot_path(&settings).filter(|_| me.is_some() && saves != Some(false));

@@ -142,7 +142,7 @@ impl SimNode {
         let whole_databases = WholeDatabases::from_bits(options.is_whole.into());
         let cluster = ClusterSettings {
             whole_databases,
-            is_saved: options.has_dir,
+            has_own_process: options.has_dir,
             configured: vec!["dir"],
             join: vec!["any".to_owned()],
             replicas: options.replicas,
@@ -491,7 +491,7 @@ impl SimNode {
 
     pub(in crate::simulation) fn on_link_broken(&mut self, now: Now, wire: u64) {
         if let Some(serving) = self.forwards.serving.remove(&wire) {
-            self.node.hub.tracking.remove_follower(&serving.late);
+            self.node.hub.tracking.remove_subscribed_node(&serving.late);
         }
         self.forwards.open.retain(|open| *open != wire);
         if self.forwards.dialled.remove(&wire).is_some_and(|peer| self.worker.links.on_link_lost(peer, now.instant)) {

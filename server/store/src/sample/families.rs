@@ -50,7 +50,7 @@ pub struct Family {
     pub misses: u64,
     /// The misses of the sampled keys for each [`MissCause`]. Only their proportions count.
     pub causes: [u64; 4],
-    /// How often several clients have loaded the same key at once.
+    /// How many times several clients have loaded the same key at once.
     pub stampedes: u64,
 }
 

@@ -93,7 +93,7 @@ struct World {
     cached: Option<CachedValue>,
     load: LoadRecord,
     loads: u32,
-    /// How often a possibly outdated value became due for a reload.
+    /// How many times a possibly outdated value became due for a reload.
     doubts: u32,
 }
 

@@ -169,7 +169,7 @@ struct SendBuffer {
     /// The length of the longest multi-frame record or value since the stream was last empty. The stream may exceed its
     /// limits to make room for it.
     record_len_max: usize,
-    /// How often the stream has discarded its unacknowledged records.
+    /// How many times the stream has discarded its unacknowledged records.
     generation: u64,
     records: u64,
     records_acked: u64,
@@ -241,7 +241,8 @@ impl Outgoing {
         })
     }
 
-    /// How often the stream has discarded its records. Replicas that were added under a lower count are out of sync.
+    /// How many times the stream has discarded its records. Replicas that were added under a lower count are out of
+    /// sync.
     pub(crate) fn overflow_count(&self) -> u64 {
         self.buffer.lock().generation
     }

@@ -112,7 +112,7 @@ impl Search {
             .map(move |(east, north)| cell.neighbour(east, north))
     }
 
-    /// How often to halve the map so that a cell is about as large as the shape.
+    /// How many times to halve the map so that a cell is about as large as the shape.
     fn estimated_precision_bits(&self) -> u32 {
         let mut reach_m = match self.shape {
             Shape::Circle { radius_m } => radius_m,

@@ -47,7 +47,7 @@ pub struct PendingEntry {
     pub consumer: ConsumerKey,
     /// When the entry was last delivered (Unix time in ms).
     pub delivered_ms: u64,
-    /// How often the entry was delivered.
+    /// How many times the entry was delivered.
     pub deliveries: u64,
 }
 

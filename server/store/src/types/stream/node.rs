@@ -150,7 +150,7 @@ impl<'a> Iterator for CellIter<'a> {
     }
 }
 
-/// The integer in up to eight bytes.
+/// Decodes a signed little-endian integer of up to eight bytes.
 fn decode_signed_le(bytes: &[u8]) -> i64 {
     let mut word = [0; 8];
     let unused = 8_usize.saturating_sub(bytes.len());

@@ -84,7 +84,7 @@ pub struct Tracking {
     /// does not prove that clients have cached nothing.
     expects_read_reports: AtomicBool,
     /// Other nodes with tracking clients.
-    followers: FollowerNodeLinks,
+    subscribed_nodes: SubscribedNodeLinks,
     /// Clients of other nodes that want no invalidations for their own writes.
     writers: ClientIdMap,
     /// Notified whenever a client enables tracking. This node must then subscribe to the other nodes' invalidations.
@@ -101,7 +101,7 @@ impl Tracking {
             broadcast: BcastPrefixes::default(),
             has_stale_ids: AtomicBool::new(false),
             expects_read_reports: AtomicBool::new(false),
-            followers: FollowerNodeLinks::default(),
+            subscribed_nodes: SubscribedNodeLinks::default(),
             writers: ClientIdMap::default(),
             tracking_started: Notify::new(),
             live,
@@ -162,7 +162,7 @@ impl Tracking {
     /// that the client's entry node records it. The key's shard must be locked.
     pub fn report_read(&self, reader: GlobalClientId, key: &[u8]) {
         if !self.record_read_if_local_client(reader, key) {
-            self.followers.send(Invalidation::ReadBy(reader, key));
+            self.subscribed_nodes.send(Invalidation::ReadBy(reader, key));
         }
     }
 
@@ -185,8 +185,8 @@ impl Tracking {
     /// Sends invalidations for `key` to this node's clients and to other nodes. `origin` is the id of the client that
     /// changed the key, or 0 if no client did. The key's shard must be locked.
     pub(super) fn invalidate(&self, origin: u64, key: &[u8]) {
-        if !self.followers.is_empty() {
-            self.followers.send(match self.writers.remote_client_for(origin) {
+        if !self.subscribed_nodes.is_empty() {
+            self.subscribed_nodes.send(match self.writers.remote_client_for(origin) {
                 Some(writer) => Invalidation::KeyBy(writer, key),
                 None => Invalidation::Key(key),
             });
@@ -231,7 +231,7 @@ impl Tracking {
     /// Tells all tracking clients, also those of other nodes, to drop all cached keys, and clears the table. Call it
     /// after removing the keys from the store. Otherwise a client could cache a value between the call and the removal.
     pub(super) fn invalidate_all(&self) {
-        self.followers.send(Invalidation::All);
+        self.subscribed_nodes.send(Invalidation::All);
         self.invalidate_clients(|_| true);
     }
 
@@ -278,16 +278,16 @@ impl Tracking {
     }
 
     /// Starts sending an invalidation to another node for every changed key.
-    pub fn add_follower(&self, follower: &Arc<DeferredFrameQueue>) {
+    pub fn add_subscribed_node(&self, link: &Arc<DeferredFrameQueue>) {
         let len = self.trackers_len.lock();
-        self.followers.add(follower);
+        self.subscribed_nodes.add(link);
         self.live.interest.set_tracking(true);
         drop(len);
     }
 
     /// Stops sending invalidations to another node.
-    pub fn remove_follower(&self, follower: &Arc<DeferredFrameQueue>) {
-        if self.followers.remove(follower) {
+    pub fn remove_subscribed_node(&self, link: &Arc<DeferredFrameQueue>) {
+        if self.subscribed_nodes.remove(link) {
             self.has_stale_ids.store(true, Ordering::Relaxed);
         }
     }
@@ -307,7 +307,7 @@ impl Tracking {
             // right now.
             self.table.retain_clients(|id| self.trackers.contains_key(&id));
             let len = self.trackers_len.lock();
-            self.live.interest.set_tracking(*len > 0 || !self.followers.is_empty());
+            self.live.interest.set_tracking(*len > 0 || !self.subscribed_nodes.is_empty());
         }
     }
 
@@ -356,13 +356,13 @@ impl Tracking {
 ///
 /// Bound: one per other node.
 #[derive(Debug, Default)]
-struct FollowerNodeLinks {
+struct SubscribedNodeLinks {
     len: AtomicUsize,
     /// Lock order: after a shard, before the connections' own locks.
     links: RwLock<Vec<Arc<DeferredFrameQueue>>>,
 }
 
-impl FollowerNodeLinks {
+impl SubscribedNodeLinks {
     fn is_empty(&self) -> bool {
         self.len.load(Ordering::Acquire) == 0
     }
