@@ -4,8 +4,11 @@ use std::{
     fs::File,
     io::{BufRead, BufReader, Write},
     net::TcpListener,
-    os::unix::net::UnixDatagram,
-    process::{Child, ChildStdout, Command, Output, Stdio},
+    os::{
+        fd::OwnedFd,
+        unix::net::{UnixDatagram, UnixStream},
+    },
+    process::{Child, Command, Output, Stdio},
 };
 
 use rondache_test_kit::{
@@ -132,7 +135,7 @@ fn log_lines_can_be_json() {
 /// A demo of three nodes, and its output.
 struct Demo {
     process: Child,
-    out: BufReader<ChildStdout>,
+    out: BufReader<UnixStream>,
 }
 
 impl Demo {
@@ -142,8 +145,13 @@ impl Demo {
         let first = 20_000 + (std::process::id() % 490) as u16;
         let start = |port: u16| {
             let mut command = rondache_command(&["demo", "--port", &port.to_string()]);
-            let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-            let mut demo = Self { out: BufReader::new(process.stdout.take().unwrap()), process };
+            // A socket instead of a pipe, so that a read can time out.
+            let (out, stdout) = UnixStream::pair().unwrap();
+            out.set_read_timeout(Some(SETTLE_TIMEOUT)).unwrap();
+            let process = command.stdin(Stdio::piped()).stdout(OwnedFd::from(stdout)).spawn().unwrap();
+            // `command` holds the demo's end of the socket, which would hide that the demo has ended.
+            drop(command);
+            let mut demo = Self { out: BufReader::new(out), process };
             demo.read_until_menu().map(|text| (demo, port, text))
         };
         (first..).step_by(500).take(4).find_map(start).unwrap()
@@ -152,7 +160,7 @@ impl Demo {
     /// The output up to the next menu. `None`: the demo has ended.
     fn read_until_menu(&mut self) -> Option<String> {
         let mut text = String::new();
-        while !text.contains("Ctrl-C") {
+        while !text.contains("[q] quit") {
             (self.out.read_line(&mut text).unwrap() > 0).then_some(())?;
         }
         Some(text)
