@@ -242,7 +242,8 @@ def wake_ups(node):
 def of_wake_ups():
     with Node() as node:
         time.sleep(UNTIL_IDLE_S)
-        yield "single node", min(wake_ups(node) for _ in range(2))
+        # A slow machine only adds wake-ups, up to two thirds in one period. A further timer would show in every period.
+        yield "single node", min(wake_ups(node) for _ in range(6))
     with pair(Node) as nodes:
         time.sleep(UNTIL_IDLE_S)
         yield "one of two members", statistics.mean(map(wake_ups, nodes))
