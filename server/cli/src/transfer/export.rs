@@ -65,6 +65,7 @@ pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
     let written = write_rdb(job, &mut source, &file, path).and_then(|content| {
         file.sync_all().map_err(|error| file_error(path, error))?;
         verify_written_file(job, &temporary, &content)?;
+        source.confirm_no_slot_was_cut_off()?;
         disk::rename(&temporary, path).map(|()| content.keys).map_err(|error| file_error(path, error))
     });
     if written.is_err() {

@@ -188,7 +188,7 @@ fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
     if !masters_with_slots(&mut source, from)?.iter().all(|(_, now)| sources.iter().any(|(_, before)| before == now)) {
         return Err(TransferError::Other(format!("slots of {} have moved, so the copy may lack keys", from.node)));
     }
-    Ok(())
+    source.confirm_no_slot_was_cut_off()
 }
 
 fn copy_server(copier: &mut Copier<'_>, source: &Target) -> Result<()> {

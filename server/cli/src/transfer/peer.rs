@@ -24,6 +24,8 @@ const RETRY_FOR_MAX: Duration = Duration::from_secs(30);
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two attempts.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a node may need to show a change of its members or slots in INFO.
+const STATUS_LAG_MAX: Duration = Duration::from_millis(500);
 /// The COUNT argument of SCAN.
 const SCAN_COUNT: &[u8] = b"256";
 
@@ -188,7 +190,7 @@ impl ServerConnection {
     }
 
     /// Fails if the server is a Rondache on the smaller side of a partition, and some slots have no holder there. Such a
-    /// node serves these slots empty, although the other side still has their keys. Call this after reading.
+    /// node serves these slots empty, although the other side still has their keys.
     fn check_no_slot_is_cut_off(&mut self) -> Result<()> {
         if self.is_rondache && self.info_field("cluster", "cluster_may_lack_keys")?.is_some_and(|field| field == "1") {
             return Err(TransferError::Other(format!(
@@ -200,8 +202,18 @@ impl ServerConnection {
         Ok(())
     }
 
+    /// Call this after the last read. A node's status lags behind its replies, so a short copy could otherwise end
+    /// between a failover and its report.
+    pub(super) fn confirm_no_slot_was_cut_off(&mut self) -> Result<()> {
+        if self.is_rondache {
+            thread::sleep(STATUS_LAG_MAX);
+        }
+        self.check_no_slot_is_cut_off()
+    }
+
     /// The databases that have keys, each with its number of keys.
     pub(super) fn key_counts_by_db(&mut self) -> Result<Vec<(usize, u64)>> {
+        self.check_no_slot_is_cut_off()?;
         let parse = |(name, value): (String, String)| {
             Some((
                 name.strip_prefix("db")?.parse().ok()?,
@@ -218,7 +230,6 @@ impl ServerConnection {
                 other => _ = other?,
             }
         }
-        self.check_no_slot_is_cut_off()?;
         Ok(counts.into_iter().filter(|(_, keys)| *keys > 0).collect())
     }
 
