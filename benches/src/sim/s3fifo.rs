@@ -1,6 +1,6 @@
 //! S3-FIFO as published: J. Yang et al., "FIFO queues are all you need for cache eviction", SOSP 2023.
 //!
-//! New keys enter a small queue of a tenth of the entries. Keys that are accessed again before they reach its end move
+//! New keys enter a small queue of a tenth of the entries. Keys that get two hits before they reach its end move
 //! to the main queue. The others are evicted, and a ghost queue remembers their names, as many as the main queue has
 //! entries. A key whose name is still in the ghost queue enters the main queue directly. At the end of the main queue
 //! an entry gets another turn for each access that its two-bit counter has recorded.

@@ -14,7 +14,7 @@ use crate::{
 
 /// The largest number of seeds. They are asked one after the other.
 const SEEDS_MAX: usize = 256;
-/// The longest name of a node, a zone or a cluster, in bytes. Every gossip datagram contains them.
+/// The longest name of a node, a zone or a cluster, in bytes. A node's name and zone must fit into a gossip datagram.
 const NAME_LEN_MAX: usize = 64;
 /// The shortest time that may be set to wait for another node. With less, working nodes would seem to have failed.
 pub(super) const TIMEOUT_MS_MIN: i64 = 10;

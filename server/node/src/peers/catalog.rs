@@ -467,9 +467,9 @@ impl Catalog {
         items
     }
 
-    /// Removes the items whose deletion this node or a peer has missed, from this catalog and from the peer's
-    /// (`theirs`). Returns their keys. The tombstone may be gone, so an item counts as deleted if the other catalog
-    /// lacks it and has discarded a tombstone newer than the item.
+    /// Applies deletions whose tombstones are already discarded. Suppose only one of the two catalogs has an item, and
+    /// the other one has discarded a tombstone that is newer than the item. Then the item counts as deleted. Removes
+    /// such items from this catalog and from the peer's (`theirs`), and returns their keys.
     fn apply_missed_deletions(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
         let (mark, mut dropped) = (newest_dropped_tombstone_key(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {

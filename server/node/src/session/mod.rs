@@ -93,7 +93,8 @@ pub struct ConnectionModes {
     pub reply_mode: ReplyMode,
     /// CLIENT NO-TOUCH
     pub no_touch: bool,
-    /// READONLY: reads may run on this node's replicas, at the redirect port and the replica port.
+    /// READONLY: this node may answer reads from its own copy of another node's slot. That applies only at the
+    /// redirect port and the replica port.
     pub reads_replicas: bool,
     /// CLIENT CAPA shared: many callers share the connection, so a read must not block it while another client loads
     /// the key from the origin.

@@ -484,8 +484,8 @@ impl SlotControl<'_> {
         // report them as deletions that followed the overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         let missing = theirs.changes_missing_from(&mine).filter(counts).map(|change| (change, seq));
-        // Also re-add the changes from before the two nodes diverged, if this node's list has lost them. A third node
-        // may still lack them.
+        // If the peer has dropped the slot's data, also take its changes from before the two nodes diverged, as far as
+        // this node's list no longer covers them. A third node may still lack them.
         let forgotten_until = mine.fork_seq(theirs).min(theirs.is_without_data().then_some(mine.complete_from));
         let forgotten =
             theirs.changes.iter().map(|change| (change, change.seq)).filter(|(_, seq)| Some(*seq) <= forgotten_until);

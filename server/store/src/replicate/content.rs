@@ -152,8 +152,8 @@ pub fn digest_parts(parts: &[&[u8]]) -> u128 {
     hasher.digest128()
 }
 
-/// A digest of an entry's value, which does not depend on encoding or order. Ignores fields that have expired by
-/// `now_ms`.
+/// A digest of an entry's value, which depends neither on its encoding, nor on the order of fields or set members.
+/// Ignores fields that have expired by `now_ms`.
 pub fn digest_value(entry: EntryRef<'_>, now_ms: u64) -> u128 {
     let mut digest = digest_content(entry.value(), now_ms);
     if let Value::Object(Object::Stream(stream)) = entry.value() {

@@ -216,7 +216,7 @@ fn stringmatch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `DEBUG DIGEST`: equal content gives an equal digest, whatever its encoding and order.
+/// `DEBUG DIGEST`: equal content gives an equal digest, whatever its encoding, and the order of keys and members.
 fn digest_all(ctx: &mut Ctx<'_, '_>) {
     let now_ms = ctx.ks.now_ms();
     let mut digest = 0;
