@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts what requests, keys and an idle node cost, and fails if a count exceeds benches/budgets.toml.
 
-Counts repeat on a busy machine, and times do not. It needs valgrind and strace, and a `release` build.
+Counts repeat far better than times, but busy cores raise some. It needs valgrind and strace, and a `release` build.
 """
 
 import argparse
