@@ -29,7 +29,7 @@ pub fn print_sentences(text: &str) -> io::Result<()> {
 }
 
 /// Breaks a line at blanks, and indents each further line as far as the first word. A line with two consecutive blanks
-/// after its indentation is taken for a table row, and is left whole.
+/// after its indentation counts as a table row, and is left whole.
 fn wrap(line: &str, columns: usize) -> String {
     let words = line.trim_start_matches([' ', '→']);
     if words.contains("  ") {

@@ -344,7 +344,7 @@ impl Membership {
     }
 
     /// Resumes gossip after this node's gossip id has changed. Applies an empty member list, because foca would
-    /// otherwise probe nobody until a message arrives. Then sends announcements: foca accepts no other message that is
+    /// otherwise probe no member until a message arrives. Then sends announcements: foca accepts no other message that is
     /// addressed to the receiver's old id. Without announcements, two members that rejoin at the same time would take
     /// each other for dead.
     fn rejoin_after_id_change(&mut self, changed: Result<(), foca::Error>) {

@@ -192,7 +192,7 @@ impl Step<'_> {
         }
     }
 
-    /// The nodes to ask for their state of the slot. An empty list means that the slot waits, but asks nobody: only the
+    /// The nodes to ask for their state of the slot. With an empty list the slot waits without asking, and only the
     /// retry timer is set. `None`: the slot waits for nothing.
     pub(super) fn nodes_awaited_as_follower(&self) -> Option<Vec<Identity>> {
         let (me, row) = (self.context.me, &*self.row);

@@ -358,7 +358,7 @@ impl Step<'_> {
         (owner.is_confirmed, owner.is_claimant, owner.answers) = (yields, false, Vec::new());
     }
 
-    /// The nodes to ask for their state of the slot. An empty list means that the slot waits, but asks nobody: only the
+    /// The nodes to ask for their state of the slot. With an empty list the slot waits without asking, and only the
     /// retry timer is set. `None`: the slot waits for nothing.
     pub(super) fn nodes_awaited_as_owner(&self) -> Option<Vec<Identity>> {
         let is_unknown = |node: &Identity| self.standing(node) == Standing::Unknown;
