@@ -38,6 +38,10 @@ impl FollowProcess {
         fs::read_to_string(&self.1).unwrap()
     }
 
+    fn signal(&self, signal: &str) {
+        assert!(Command::new("kill").args([signal, &self.0.id().to_string()]).status().unwrap().success());
+    }
+
     fn wait_for_log(&mut self, text: &str) {
         wait_until(text, || {
             assert!(self.0.try_wait().unwrap().is_none(), "{}", self.log());
@@ -52,7 +56,7 @@ impl FollowProcess {
 
     #[track_caller]
     fn stop_and_expect(mut self, is_ok: bool, text: &str) -> String {
-        assert!(Command::new("kill").arg(self.0.id().to_string()).status().unwrap().success());
+        self.signal("-TERM");
         assert!(self.0.wait().unwrap().success() == is_ok && self.log().contains(text), "{}", self.log());
         self.log()
     }
@@ -141,10 +145,11 @@ fn keys_that_were_deleted_during_a_long_break_do_not_stay() {
     let mut wire = old.connect_raw();
     fill(&mut wire, 0..10);
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
-    wire.assert_reply("ACL SETUSER default -psync|CLIENT KILL TYPE replica|DEL key:1", "+OK|:1|:1|");
-    import.wait_for_log("is made again");
+    // The import must not reconnect before the DEL has left the source's backlog.
+    import.signal("-STOP");
+    wire.assert_reply("CLIENT KILL TYPE replica|DEL key:1", ":1|:1|");
     fill(&mut wire, 10..20_000);
-    wire.assert_reply("ACL SETUSER default +psync", "+OK|");
+    import.signal("-CONT");
     import.wait_for_log("copied again");
     wait_until("all is copied", || key_counts(node.addr()) == key_counts(old.addr));
     import.stop_and_assert_verified();
