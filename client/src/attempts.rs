@@ -73,8 +73,8 @@ impl Attempts {
                 Some(owner.clone())
             }
             (Some(owner), None) => topology.next_entry_node(topology.main_addr_of(&owner.addr).as_ref()).cloned(),
-            // Use the owner unless the last attempt failed there. Exception: if the nodes do not forward requests, use
-            // the failed owner again from the second retry on.
+            // If the last attempt failed at the owner, try another node. But nodes that do not forward requests can
+            // only redirect to the owner. With such nodes, return to the owner from the second retry on.
             (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entry_nodes_forward && self.retries > 1 => {
                 Some(owner.clone())
             }
@@ -162,8 +162,8 @@ impl Attempts {
         })
     }
 
-    /// Returns the error for the caller. Prefers an error that says "may have been executed", even from an earlier
-    /// attempt.
+    /// Returns the error for the caller. If an earlier attempt may have been executed and the last one was not, returns
+    /// the earlier error. Otherwise the caller would believe that the command never ran.
     pub(crate) fn final_error(&mut self, error: ClientError) -> ClientError {
         if error.may_have_executed() { error } else { self.uncertain.take().unwrap_or(error) }
     }
@@ -172,9 +172,10 @@ impl Attempts {
 impl Inner {
     /// Whether a request may be sent again, although its attempt may have been executed.
     ///
-    /// `IfNodeIsGone` resends only if the connection broke, the port refuses new connections, and the node has left the
-    /// slot table. A broken connection alone is not enough: a proxy may still deliver the request. `IfNodeIsGone` never
-    /// resends a request that went to a main port, because that port may have forwarded the request to the owner.
+    /// With `IfNodeIsGone`, the first attempt must be unable to run later. So the connection must have broken, the port
+    /// must refuse new connections, and the node must have left the slot table. A broken connection alone is not
+    /// enough: a proxy may still deliver the request. A request to a main port is never resent under this rule, because
+    /// that port may have forwarded it to the owner.
     pub(crate) async fn may_resend(
         &self,
         resend: ResendRule,

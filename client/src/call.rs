@@ -115,8 +115,9 @@ impl Inner {
         }
     }
 
-    /// Records a result in the node's circuit breaker. Only a timeout after at least half of `attempt_timeout` counts
-    /// as a failure. Lost and refused connections have their own back-off.
+    /// Records a result in the node's circuit breaker. Only timeouts count as failures, because lost and refused
+    /// connections have their own back-off. A timeout before half of `attempt_timeout` does not count: it shows a short
+    /// deadline, not a slow node.
     #[inline]
     pub(crate) fn record_in_breaker(&self, link: &NodeLink, outcome: &Result<Outcome, Refusal>, took: Duration) {
         match outcome {

@@ -319,9 +319,9 @@ impl Inner {
     }
 }
 
-/// Returns the retry rule for each unanswered command. Later commands of the same slot may already have run, and a
-/// retry must not reorder them. So a read is not resent if a write follows it, and a write is resent only if all later
-/// writes can be resent, too.
+/// Returns the retry rule for each unanswered command. A retry must not reorder the commands of one slot. Suppose
+/// `GET k` and then `INCR k` got no reply. The INCR may have run, so a resent GET could see its effect. So a read is
+/// not resent if a write follows it, and a write is resent only if all later writes can be resent, too.
 fn resend_rules(entries: &[BatchEntry<'_>], unanswered: &[usize]) -> HashMap<usize, ResendRule> {
     let mut strictest_later = HashMap::new();
     let resend = |place: &usize| {

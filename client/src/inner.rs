@@ -197,8 +197,8 @@ impl Inner {
         });
     }
 
-    /// `seen` says whether the latest slot table lists a main port, the port that forwards commands to owners. Records
-    /// that, and returns whether any slot table so far has listed a main port.
+    /// Returns whether any slot table so far has listed a main port, the port that forwards commands to owners. `seen`
+    /// says whether the latest table lists one, and is remembered.
     pub(crate) fn update_has_main_ports(&self, seen: bool) -> bool {
         self.main_ports.fetch_or(seen, Ordering::Relaxed) || seen
     }

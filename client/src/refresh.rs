@@ -35,8 +35,8 @@ const TOPOLOGY_REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// If a node does not reply within this time, the next one is asked too.
 const ASK_NEXT_NODE_AFTER: Duration = Duration::from_millis(150);
 
-/// How long the known nodes may be silent before the client switches to another cluster that a seed now belongs to. The
-/// client waits, because silent nodes may only be frozen.
+/// Suppose the known nodes stop replying, and a seed now belongs to another cluster. The client switches to that
+/// cluster only after this time, because silent nodes may only be frozen.
 const SILENCE_BEFORE_CLUSTER_SWITCH: Duration = Duration::from_secs(30);
 
 /// A node's reply to CLUSTER SLOTS.
@@ -254,7 +254,8 @@ fn build_topology(inner: &Inner, learnt: SlotsReply, node: Arc<NodeLink>) -> Top
                      allow +rondache|slots, or +cluster|slots on other servers"
                 );
             }
-            // Fall back to other seeds only if the cluster id is known. Without it they might be unrelated servers.
+            // Use the other seeds as substitutes for this node only if its cluster id is known. Without the id the
+            // client cannot check that they serve the same keys.
             let has_id = !inner.config.link.cluster_id.lock().is_empty();
             let others = inner.config.seeds.iter().filter(|seed| has_id && **seed != node.addr);
             return Topology::single(node.clone(), others.map(|seed| inner.registry.link(seed)).collect());

@@ -31,7 +31,8 @@ impl Progress {
 
     /// Records that a client has finished one request.
     pub fn record_step(&self) {
-        // With `SeqCst`, either this call sees the new `wanted`, or `wait_for_steps` sees this step in `done`.
+        // `SeqCst` prevents a lost wake-up: either this call sees the new `wanted`, or `wait_for_steps` sees this step
+        // in `done`.
         if self.done.fetch_add(1, SeqCst) + 1 >= self.wanted.load(SeqCst) {
             self.reached.notify_waiters();
         }

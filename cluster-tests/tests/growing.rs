@@ -107,8 +107,8 @@ fn single_node_names_what_a_cluster_will_refuse() {
     cluster.add();
     cluster.wait_settled(2);
     assert!(cluster.nodes[0].log().contains("the cluster refuses"));
-    // The slot of the script's key may belong to either node.
     cluster.nodes[0].connect_raw().assert_reply("CONFIG RESETSTAT", "+OK|");
+    // Also run the script without keys, so that it runs on node 1. With the key `a` it may run on either node.
     run(&cluster.nodes[1], "EVAL return(redis.call('GET','b')) 0");
     refused.iter().for_each(|(lines, _)| run(&cluster.nodes[1], lines));
     wait_for_all(&mut cluster.nodes[1], "problems");

@@ -53,7 +53,7 @@ fn set_by_script(key: u32) -> Cmd {
 }
 
 fn is_within_memory_limit(node: &NodeProcess, maxmemory: u64) -> bool {
-    // Allow up to 4 MiB more: with a small `maxmemory`, the node does not count its own base memory.
+    // Allow up to 4 MiB more: with a small `maxmemory`, the node does not count its own base memory against the limit.
     let allowance = (24 * MIB).saturating_sub(maxmemory).min(4 * MIB);
     memory_info(node, "used_memory") <= maxmemory + allowance + MIB
 }

@@ -234,7 +234,8 @@ fn script_runs_every_ignored_test() {
     let (gate, nightly) = (read(".ci/run"), read(".ci/nightly"));
     let mut places = Vec::new();
     for source in sources() {
-        // Of the tests with real processes, only the one that needs a second build may be left to the nightly run.
+        // Ignored tests in `cluster-tests` must run in `.ci/run`. Only those of `upgrade.rs`, which need a second
+        // build, may be left to `.ci/nightly`.
         let may_wait = !source.path.starts_with("cluster-tests/") || source.path.ends_with("/upgrade.rs");
         for ((number, line), next) in source.lines().zip(source.text.lines().skip(1)) {
             let line = line.trim();

@@ -137,9 +137,8 @@ impl<'a> ChangeStream<'a> {
                 .await?;
             tables = self.configured_tables_of(oid).await?;
         }
-        // Ignore an unconfigured table only if it still has this name and is published. PostgreSQL's catalog is newer
-        // than the WAL being read, so a table that was dropped, renamed or detached since may have been a configured
-        // one.
+        // A table that is not configured now may have been when this WAL was written, and have been dropped, renamed or
+        // detached since. So ignore it only if PostgreSQL's catalog still lists it under this name, and as published.
         let is_unchanged = format!(
             "({oid}, {}) IN (SELECT oid, relname FROM pg_class JOIN pg_get_publication_tables('{}') ON relid = oid)",
             escape_literal(name),

@@ -24,8 +24,8 @@ pub(crate) static ERRORS: Metric = Metric::new("errors_total", "Errors after whi
 pub(crate) static RETAINED_WAL_BYTES: Metric = Metric::new("slot_bytes", "The log that the replication slot holds.");
 static LAG: Metric = Metric::new("lag_seconds", "The age of the newest log position that is known to be confirmed.");
 
-/// Samples of the WAL's end position with their times. The front entry is the newest sample up to which the invalidator
-/// has processed the WAL. Its age is the lag metric. Skipping samples can only overstate the lag.
+/// Samples of the WAL's end position with their times, oldest first. The lag metric is the age of the front entry: the
+/// newest sample whose position the invalidator has confirmed. Dropping samples can only overstate the lag.
 static WAL_SAMPLES: Mutex<VecDeque<(Lsn, Instant)>> = Mutex::new(VecDeque::new());
 const WAL_SAMPLES_MAX: usize = 3600;
 

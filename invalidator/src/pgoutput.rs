@@ -84,8 +84,8 @@ fn read_tuple<'a>(input: &mut &'a [u8], old: &[Option<&'a str>]) -> Result<Tuple
     let (_kind, count) = (input.try_get_u8()?, input.try_get_u16()?);
     let column = |index: usize| match input.try_get_u8()? {
         b'n' => Ok(None),
-        // An unchanged TOAST value, which the new row omits. Take it from the old row, which is logged whenever the
-        // replica identity has such a value.
+        // An unchanged TOAST value (a large value stored out of line), which the new row omits. Take it from the old
+        // row. PostgreSQL logs the old row whenever a column of the replica identity has such a value.
         b'u' => Ok(old.get(index).copied().flatten()),
         b't' => {
             let len = input.try_get_u32()? as usize;

@@ -79,8 +79,8 @@ pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Ca
     primary.query_row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
     let create = format!("SELECT lsn - '0/0' FROM pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
     let [start] = primary.query_row(&create).await?;
-    // A transaction that is still open may have logged its commit before the slot's start, so the stream would miss it.
-    // Wait for all open transactions.
+    // Wait for all open transactions. One of them may have logged its commit before the slot's start without being
+    // visible yet. The stream would miss it, and clients could still cache the old rows.
     let open = primary.query("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'").await?;
     let xids = open.iter().map(|[xid]| parse_number(xid)).collect::<Result<_>>()?;
 

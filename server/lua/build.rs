@@ -45,7 +45,8 @@ fn files_in(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// The folder with Lua's sources. `lua-src` can only compile them, so the compiler is asked which files it has read.
+/// The folder with Lua's sources. The crate `lua-src` can compile them, but does not expose their path. So this builds
+/// them with `-MD`, which makes the C compiler list the files that it has read.
 fn find_lua_source_dir(out: &Path) -> Result<PathBuf> {
     let flags = format!("{} -MD", env::var("CFLAGS").unwrap_or_default());
     if !Command::new(env::current_exe()?).arg(BUILD_UNPATCHED_ARG).env("CFLAGS", flags).status()?.success() {

@@ -56,8 +56,9 @@ struct ReplayState<'a> {
     clients: Vec<Client>,
     /// Unsent requests of each connection: SETs for the previous batch's misses, then the next batch's GETs.
     out: Vec<Vec<u8>>,
-    /// For each connection, how many SETs precede the GETs in `out`. `asked` has the trace's access for each GET.
+    /// For each connection, how many SETs precede the GETs in `out`.
     sets: Vec<usize>,
+    /// For each connection, the trace's record for each GET in `out`.
     asked: Vec<Vec<Access>>,
     values: ValuePool,
     rng: fastrand::Rng,

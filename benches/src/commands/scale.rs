@@ -31,7 +31,8 @@ const CLUSTER_FORM_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait after a round, so that the replicas finish its work.
 const REPLICA_DRAIN_TIME: Duration = Duration::from_millis(50);
 
-/// The run with a hot key: its nodes, its clients, and the percentage of the reads that ask for that key.
+/// The settings of the hot-key benchmark: the number of nodes, the number of clients, and the percentage of reads that
+/// ask for the hot key.
 const HOT_KEY_NODES_CLIENTS_PERCENT: (usize, usize, usize) = (6, 200, 90);
 
 /// Arguments of `scale`.
@@ -189,8 +190,8 @@ fn encode_pipelines(depth: usize, is_set: bool, mut key: impl FnMut() -> String)
 }
 
 impl Load {
-    /// Builds a load that sends each key to the address of its slot. The same routes give the same keys, so GETs find
-    /// the keys that the SETs wrote.
+    /// Builds a load that sends each key to `routes[slot]`. The random seed is fixed, so a GET load reads the keys that
+    /// a SET load with the same `routes` wrote.
     fn routed_by_slot(routes: &[SocketAddr], is_set: bool) -> Result<Self> {
         let mut keys = std::collections::BTreeMap::<SocketAddr, Vec<String>>::new();
         (0..KEYS)

@@ -30,8 +30,9 @@ pub trait Workload {
         1
     }
 
-    /// Returns the end of the request that was just encoded, if `encode` left that end out because it is long. The
-    /// caller sends it from the shared buffer: copying it for every request would make the generator the bottleneck.
+    /// Returns the long value that `encode` left out at the end of its last request, if any. The caller must send it
+    /// after the encoded bytes. The value is shared, because copying it for every request would make the generator the
+    /// bottleneck.
     fn take_shared_body(&mut self) -> Option<Arc<[u8]>> {
         None
     }

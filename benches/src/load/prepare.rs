@@ -14,7 +14,8 @@ use crate::net::encode::push_request;
 pub const LIST_ELEMENTS: usize = 10_000;
 /// Unread entries in the stream that consumers read. Its ids count from 1.
 pub const QUEUE_ENTRIES: u64 = 200_000;
-/// Stream entries that are read but not acknowledged before the run, so that no XACK overtakes its XREADGROUP.
+/// Stream entries that are read but not acknowledged before the run. The XACKs then lag this far behind the reads, so
+/// none names an entry whose XREADGROUP is still in flight on another connection.
 const PENDING_ENTRIES: u64 = 10_000;
 const RATE_LIMITER_SCRIPT: &str = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], ARGV[1], 'NX') \
     return {n, redis.call('PTTL', KEYS[1])}";

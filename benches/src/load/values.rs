@@ -4,8 +4,8 @@ use std::str::FromStr;
 
 use crate::net::encode::push_bulk_header;
 
-/// Extra bytes in the pool, so that values start at varying offsets. This is larger than a compression dictionary, so
-/// the server cannot learn the pool.
+/// Extra bytes in the pool of random bytes, so that values start at varying offsets. The pool is larger than a
+/// compression dictionary. Otherwise a server could compress the values, which all come from the pool.
 const POOL_SLACK_BYTES: usize = 4 << 20;
 
 /// An inclusive range of value sizes: `64` or `64-1024`.

@@ -121,7 +121,7 @@ impl ReplySkipper {
     }
 
     /// How many of the next bytes may be discarded unread: the rest of the current bulk string, except its last byte.
-    /// Report discarded bytes with [`ReplySkipper::skip`].
+    /// `feed` needs that byte to report the reply. Report discarded bytes with [`ReplySkipper::skip`].
     pub fn skippable_bytes(&self) -> usize {
         match self.state {
             State::Body { left } => left.saturating_sub(1) as usize,

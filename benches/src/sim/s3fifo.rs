@@ -24,8 +24,8 @@ pub struct S3Fifo {
     entries: HashMap<u64, u8>,
     small: VecDeque<u64>,
     main: VecDeque<u64>,
-    /// Evicted keys, oldest first, each with a sequence number. A pair is obsolete unless `ghost_sequence_by_key` maps
-    /// the key to the same number.
+    /// Keys that were evicted from `small`, oldest first, each with a sequence number. A key that is cached again
+    /// leaves its pair here. So a pair counts only if `ghost_sequence_by_key` maps the key to the same number.
     ghosts: VecDeque<(u64, u64)>,
     ghost_sequence_by_key: HashMap<u64, u64>,
     next_ghost_sequence: u64,

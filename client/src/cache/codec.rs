@@ -131,8 +131,8 @@ impl Codec<String> for Raw {
     }
 }
 
-/// Wraps a codec, and encodes a batch loader's `Option` in a separate byte, because most codecs would decode `Some(())`
-/// as `None`.
+/// The codec for a batch loader's `Option<T>`. `None` is empty, and `Some` is the value encoded by `C` plus one byte.
+/// `C` cannot encode the `Option` itself, because most codecs would decode `Some(())` as `None`.
 pub(super) struct OptionCodec<C>(std::marker::PhantomData<C>);
 
 impl<T, C: Codec<T>> Codec<Option<T>> for OptionCodec<C> {

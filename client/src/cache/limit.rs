@@ -57,7 +57,7 @@ impl Permit {
 pub(super) struct LoadLimit {
     pub(super) loads_max: usize,
     permits: Arc<Semaphore>,
-    /// Bounds the queue: each running or waiting load holds one permit.
+    /// Limits the number of loads that run or wait. Each such load holds one place.
     places: Arc<Semaphore>,
 }
 

@@ -39,8 +39,8 @@ use crate::{join::join_in_chunks, metrics::cache::TableMetrics};
 
 /// The largest share by which a TTL is shortened, so that values which were loaded together do not expire together.
 const TTL_JITTER_MAX: f64 = 0.1;
-/// The shortest time that a process waits for another process's load before it takes the lease over. The nodes' `LEASE`
-/// may be shorter.
+/// A process waits at least this long for another process's load. Then it may take over the lease and load the value
+/// itself. This holds even if the nodes' `LEASE` is shorter.
 const LEASE_MIN: Duration = Duration::from_secs(5);
 /// The longest interval between two polls for a value that another process is loading.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
@@ -248,8 +248,9 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             job.flight.publish(Ok(dated), asked_at);
             job.flight.end();
             match &token {
-                // We got a lease without asking to renew: the node considers the value nearly expired or possibly
-                // stale. Reload it in the background, and drop the key's other versions, which are just as old.
+                // The node returned a value, and also a lease that we did not ask for. So it considers the value nearly
+                // expired or possibly stale. Reload the value in the background. Do not keep the values that other
+                // table versions stored in this key, because they are just as old.
                 Some(token) if !renews => {
                     job.flight = self.flights.create_unshared(&name);
                     return NextJobStep::Load(Ok((token.clone(), Vec::new())));
@@ -267,8 +268,9 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             job.flight.is_claimed.store(false, SeqCst);
             return NextJobStep::Wait;
         };
-        // Write the values of other table versions back with ours. This is safe: if the key is invalidated, the write
-        // fails. Cap their expiry at the key's TTL, so that the write does not extend their life.
+        // Our write replaces the whole key, so it must include the values of other table versions. It cannot bring back
+        // an invalidated value, because an invalidation makes the write fail. Cap the expiry of those values at the
+        // key's TTL, so that the write does not extend their life.
         let cap = ExpiryTimes::all_at(ttl_ms.map_or(u64::MAX, |ttl_ms| now_ms + ttl_ms));
         let others = value.iter().flat_map(Envelope::decode_all).filter(|other| Some(other) != own.as_ref());
         let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });

@@ -19,7 +19,8 @@ const GENERATION_COUNTERS: usize = 256;
 pub(super) struct LocalMemory<T> {
     /// Each entry with its weight.
     entries: Cache<Bytes, (Arc<T>, u32), KeyHasherBuilder>,
-    /// Counts invalidations, by key hash. A key's counter stays locked while its entry is added or removed.
+    /// Counts invalidations, by key hash. A reader notes the count before it asks a node, and caches the reply only if
+    /// the count is unchanged. A key's counter stays locked while its entry is added or removed.
     generations: Box<[Mutex<u64>]>,
 }
 

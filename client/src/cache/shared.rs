@@ -26,10 +26,11 @@ pub(super) struct CacheState {
     pub(super) tables: Arc<Listeners>,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
-    /// Counts the late invalidations: those that are being retried with no caller waiting. Each holds a clone, so the
-    /// reference count is their number plus 1.
+    /// Counts the late invalidations: those that are being retried with no caller waiting. Each holds a clone of this
+    /// `Arc`, so some are late if its reference count is above 1.
     late: Arc<()>,
-    /// The tail of the queue of invalidations: this channel closes when the last queued invalidation is done.
+    /// This channel closes when the last queued invalidation is done. The next one waits for that before it deletes its
+    /// keys a second time: see `deliver_invalidation`.
     last_queued_invalidation: Mutex<Option<oneshot::Receiver<()>>>,
 }
 

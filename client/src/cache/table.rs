@@ -34,8 +34,8 @@ const REREAD_INTERVAL: Duration = Duration::from_millis(500);
 /// occasional read they might evict a hot key as unused.
 const LOCAL_TTL_MAX: Duration = Duration::from_secs(60);
 
-/// The deepest nesting of a batch loader that reads its own table. Deeper nesting is treated as a cycle: the load waits
-/// for itself, and times out.
+/// A batch loader may read its own table, which runs the loader again. This limits such recursion. At this depth a
+/// cycle is assumed: the call joins the key's running load, so a real cycle ends in a timeout.
 const LOADER_NESTING_MAX: usize = 16;
 /// After a failed load, an expired value is returned for this time without another attempt.
 const FAILED_LOAD_BACKOFF: Duration = Duration::from_secs(1);
@@ -301,8 +301,8 @@ where
     }
 
     fn join_flights(&self, misses: &mut [&mut KeyLookup<K, V, E>], call: &CallContext) {
-        // A batch loader that reads its own table must not wait for other loads: it could deadlock on a key of its own
-        // batch, or of a batch that waits for it.
+        // A batch loader that reads its own table must not wait for other loads. Suppose it loads keys 1 and 2, and
+        // reads key 2 from the table: it would wait for itself. Two batches could also wait for each other.
         let depth = call.outer.as_ref().map_or(0, |outer| outer.nesting_depth_in(Arc::as_ptr(&self.core).addr()));
         let may_wait = !(self.core.settings.loads_batches && (1..LOADER_NESTING_MAX).contains(&depth));
         let (flights, mut jobs) = (&self.core.flights, Vec::new());
@@ -314,9 +314,9 @@ where
             };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
-            // A call from inside a loader starts its own load task under that loader's permit, even if another task for
-            // the key exists. The other task may be queued for the permit that the loader holds, so waiting for the
-            // other task could deadlock.
+            // Suppose a loader holds the last permit and reads a key whose load is queued for a permit. Each would wait
+            // for the other. So a call from inside a loader always starts its own load task, which may borrow that
+            // loader's permit.
             if is_new || self.core.cache.limit.borrowable_permit(call.outer.as_ref()).is_some() {
                 jobs.push(LoadJob { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait });
             }
@@ -324,16 +324,17 @@ where
         self.core.spawn_jobs(jobs, call.outer.as_ref());
     }
 
-    /// Takes the result of the key's shared load if that result was known to be current at some time after this call
-    /// began. Otherwise keeps watching the load, unless the load is over.
+    /// Takes the result of the key's shared load, unless it may be outdated. A load that began before this call may
+    /// have missed an invalidation. So the result must have been current at some time after this call began
+    /// (`valid_at`). Otherwise keeps watching the load, unless the load is over.
     fn take_flight_result(&self, wanted: &mut KeyLookup<K, V, E>, call: &CallContext) -> Result<(), TableError<E>> {
         let Some(flight) = wanted.flight.take() else { return Ok(()) };
         let progress = flight.borrow();
         let result = match &progress.result {
             Some(result) if progress.valid_at > call.began_at => result.clone(),
-            // The load failed, but began before this call. Accept the failure if an expired value can be returned
-            // instead, or if the failure is a timeout, a panic or a full queue. In the remaining case the loader itself
-            // returned the error. Such an error, like "not found", may be outdated, so load again.
+            // The load failed, but began before this call. An error of the loader itself, such as "not found", may be
+            // outdated by now. So load again, unless an expired value can be returned instead. Accept all other
+            // failures: a timeout, a panic or a full queue.
             Some(Err(error)) if wanted.expired.is_some() || !matches!(error, TableError::Load(_)) => Err(error.clone()),
             _ if Instant::now() >= call.until => Err(TableError::TimedOut(self.deadline)),
             _ => {

@@ -154,8 +154,8 @@ impl Session {
         let EstablishedStream { mut stream, mut decoder, mut rest } = greeted;
         let mut chunk = vec![0; READ_LEN];
         let mut quiet_for = 0u32;
-        // At first, subscribe to all channels in one command, so that any refusal reaches the caller. After a
-        // reconnect, subscribe one by one, so that a refused channel does not affect the others.
+        // On the first connection, subscribe to all channels in one command, so that any refusal reaches the caller.
+        // After a reconnect, subscribe one by one, so that a refused channel does not affect the others.
         self.unconfirmed = if self.ready.is_some() { 0 } else { self.channels.len() };
         let groups = if self.ready.is_some() { vec![&self.channels[..]] } else { self.channels.chunks(1).collect() };
         for channels in groups {

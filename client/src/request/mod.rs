@@ -49,8 +49,8 @@ pub(crate) enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ResendRule {
     Never,
-    /// Only if the node is gone. The write is idempotent, but on a live node the first attempt could arrive after the
-    /// call has returned, and undo a later write.
+    /// Only if the node is gone. This is for idempotent writes. Suppose `SET k 1` is resent and succeeds, and the
+    /// caller then sends `SET k 2`. On a live node the first attempt could still arrive, and undo that later write.
     IfNodeIsGone,
     Always,
 }

@@ -38,7 +38,8 @@ impl ConnectionObserver for RefreshTrigger {
 impl RefreshTrigger {
     /// Requests a refresh.
     pub(crate) fn request(&self) {
-        // Load before swapping: once a refresh is requested, further callers only read the shared cache line.
+        // Load first, because a swap is a write. Many callers request a refresh at the same time, and their writes
+        // would compete for the cache line.
         if !self.is_wanted.load(Ordering::Relaxed) && !self.is_wanted.swap(true, Ordering::Relaxed) {
             self.wanted.notify_one();
         }

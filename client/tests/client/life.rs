@@ -126,7 +126,7 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
     let has_ended = Arc::new(AtomicBool::new(false));
     let seen = has_ended.clone();
     let running = second.spawn(async move {
-        // The last call starts after the first runtime has ended.
+        // Read the flag before each call, so that at least one call starts after the first runtime has ended.
         let mut is_last = false;
         while !is_last {
             is_last = seen.load(Ordering::SeqCst);

@@ -175,9 +175,8 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         let (loads, reads) =
             (counts().map(|c| c.loads).sum::<u64>(), counts().map(|c| c.local_hits + c.hits + c.misses).sum::<u64>());
         eprintln!("{reads} reads, {changes} changes, {cuts} lost connections, {loads} loads");
-        // Bound the loads: each table version reloads a key once per deletion, and a lost connection may repeat a
-        // deletion. Allow two more loads per key: the first load, and a reload if the shield suspects the value to be
-        // stale.
+        // Each table version may load a key once per change, and once per lost connection, which may repeat a deletion.
+        // It may also load each key twice more: at the first read, and if the shield suspects a stale value.
         assert!(loads <= u64::from(TABLE_VERSIONS) * (2 * KEYS as u64 + changes + cuts));
     }
 }

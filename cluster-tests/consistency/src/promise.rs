@@ -112,8 +112,9 @@ fn history_without_allowed_anomalies(
                 && request.sent < event.onset.end
         };
         history.iter_mut().filter(is_recent).for_each(|request| request.outcome = Outcome::Unknown);
-        // Allow for an extra DEL. When a frozen node continues, the cluster deletes the string keys that the node's
-        // lost writes had overwritten.
+        // Add a DEL that may or may not have run. The frozen node's last writes may have been lost in the failover.
+        // When the node continues, the cluster deletes the string keys that these writes had overwritten, so that their
+        // old values do not stay.
         if event.fault == Fault::Freeze && matches!(record.workload, Workload::Register | Workload::Lock) {
             let (machine, sent) = (event.victim, event.repair);
             history.push(Request { machine, command: Command::Del, outcome: Outcome::Unknown, sent, ended: sent });

@@ -82,7 +82,8 @@ pub(crate) struct KeyHistory {
     pub(crate) key: String,
     pub(crate) workload: Workload,
     pub(crate) history: Vec<Request>,
-    /// The number of caches that hold an outdated value at the end.
+    /// The number of outdated cached values at the end: in client-side caches for `Tracked`, and in the cluster for
+    /// `Aside` and `Shielded`.
     pub(crate) stale_copies: usize,
     /// The longest time by which a client overslept its tick. A large value means that the test host was overloaded.
     pub(crate) delay: Duration,
@@ -248,7 +249,8 @@ impl<'a> Client<'a> {
 
     fn send(&mut self, command: Command) -> Outcome {
         let KeyUnderTest { stage, name, workload, .. } = self.key;
-        // The TTL is longer than a round, but shorter than the clock fault's jump.
+        // The TTL is longer than a round, so keys expire only in `Fault::Clock`, which moves a node's clock an hour
+        // ahead.
         let ttl_s = matches!(workload, Workload::Lock | Workload::Aside | Workload::Shielded).then_some("600");
         let sent = stage.began.elapsed();
         let reply = self.connection.as_mut().and_then(|connection| connection.execute(name, command, ttl_s).ok());

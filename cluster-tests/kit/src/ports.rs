@@ -16,7 +16,8 @@ pub const BUS_OFFSET: u16 = 10_000;
 
 /// The first client port to try. All ports of a node are below the system's ephemeral ports.
 const FIRST_CLIENT_PORT: u16 = 20_500;
-/// The number of client ports to try. More would overlap with the other ports.
+/// The number of client ports to try. It must not exceed `REDIRECT_OFFSET`, or one node's client port could be
+/// another's redirect port.
 const CANDIDATE_PORTS: u16 = 480;
 
 /// Returns a free client port for which the redirect, admin, replica and bus ports are free, too. The ports are not

@@ -46,8 +46,8 @@ impl Action {
 /// A client's operations take effect in the order in which it has sent them, even if it has sent several at once (a
 /// pipeline). Operations with the same call time are ordered by their position in the history.
 ///
-/// There is one exception: the client's later operations may take effect before a read. A read whose reply was lost is
-/// sent again, and may then see the effects of those later operations.
+/// Reads are the exception: a read may take effect after later operations of its client. This happens if the read's
+/// reply is lost and the read is sent again.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     /// The client.
@@ -140,7 +140,8 @@ impl<'h> PendingOperation<'h> {
     }
 }
 
-/// Marks all in-flight reads that returned the current value as done. Doing so at once loses no valid order.
+/// Marks all in-flight reads that returned the current value as done. A read changes nothing, so the search need not
+/// also try orders in which it runs later.
 fn apply_matching_reads((mut done, value): SearchState, open: &BTreeMap<usize, PendingOperation<'_>>) -> SearchState {
     let sees = |open: &PendingOperation<'_>| open.operation.action == Action::Read(value);
     while let Some(read) = open.values().find(|open| open.may_take_effect(done) && sees(open)) {

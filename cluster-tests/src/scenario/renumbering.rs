@@ -53,7 +53,8 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
     network.change_address(READDRESSED_MACHINE)?;
     let moved = SocketAddr::new(network.addr(READDRESSED_MACHINE), PORT);
     tokio::task::block_in_place(|| {
-        // Wait until gossip declares the node dead. Its old address is silent, so no refused connection speeds that up.
+        // Wait until gossip declares the node dead. This needs timeouts: the old address does not refuse connections,
+        // because no machine has it any more.
         nodes[..READDRESSED_MACHINE].iter_mut().for_each(|node| node.wait_settled(2));
         nodes[READDRESSED_MACHINE] =
             start_node_on_machine(&network, READDRESSED_MACHINE, Some(&addrs[0].to_string()), &further);

@@ -82,7 +82,7 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
         clients.wait_for_replies(plan.answers).await;
         report.seen.add(clients.finish().await);
     }
-    // Read through a node that was restarted, because it must know the slots' owners by now.
+    // Read through the node that was restarted last. This also checks that it has learnt the slots' owners.
     let addr = cluster.nodes[NODES - 1].addr();
     report.keys_lost = load::count_missing_or_changed(addr, "old", plan.keys, VALUE_LEN).await?;
     report.differences = load::mismatches_with_acknowledged(addr, &report.seen).await?;

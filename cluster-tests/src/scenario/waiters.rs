@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::wire::{Conn, WireError, push_request};
 
-/// A fourth node gets none of so many keys once in a million runs.
+/// Enough keys that a joining fourth node almost certainly gets one. It gets none once in a million runs.
 const KEYS: usize = 48;
 /// The nodes that the clients are connected to.
 const ENTRY_NODES: [usize; 3] = [0, 1, 2];

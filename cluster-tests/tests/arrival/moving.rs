@@ -145,7 +145,8 @@ fn keys_that_were_deleted_during_a_long_break_do_not_stay() {
     let mut wire = old.connect_raw();
     fill(&mut wire, 0..10);
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
-    // The import must not reconnect before the DEL has left the source's backlog.
+    // Freeze the import until further writes have pushed the DEL out of the source's replication backlog. The import
+    // then needs a full resync, and never receives the DEL.
     import.signal("-STOP");
     wire.assert_reply("CLIENT KILL TYPE replica|DEL key:1", ":1|:1|");
     fill(&mut wire, 10..20_000);

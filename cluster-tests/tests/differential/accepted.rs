@@ -25,8 +25,8 @@ const ACCEPTED_LUA_DIFFERENCES: &[(&str, &str, &str)] = &[
     ("0/0", "-nan", "nan"),
     // Rondache's error messages quote bytes that are not UTF-8 as U+FFFD.
     ("\\255", "raises", "\\xef\\xbf\\xbd"),
-    // Rondache adds `ignore_error_stats_update` to errors that it has already counted. And `error` with a high level
-    // names Rondache's own Lua prelude as the position.
+    // Rondache adds `ignore_error_stats_update` to errors that it has already counted. If Lua's `error` gets a high
+    // stack level as its second argument, the message's position is in Rondache's own Lua prelude.
     ("redis.pcall(", "{\"err\"=", "ignore_error_stats_update"),
     ("error(", "", "prelude:"),
 ];

@@ -89,8 +89,8 @@ fn script_leaves_no_values_and_no_options_behind() {
     assert_ne!(after_seed(), after_seed());
 }
 
-/// The callback of Lua's `load` runs the garbage collector while only the parser holds the chunk's name, which must
-/// survive.
+/// The reader function passed to Lua's `load` runs the garbage collector while only the parser refers to the chunk's
+/// name. The collector must not free that name.
 #[test]
 fn cve_2025_49844_name_of_a_chunk_outlasts_a_collection() {
     let (_node, mut wire) = start_single_interpreter_node();

@@ -19,8 +19,8 @@ fn run_on_keys(node: &NodeProcess, command: &str, keys: Range<u32>, value: Optio
     let mut wire = node.connect_raw();
     let reply = wire.query(&words).expect("a reply");
     assert!(reply.as_error().is_none(), "{command}: {reply:?}\n{}", node.log_tail());
-    // Wait for the replica. A frozen node with unreplicated writes may win the slot, and the other node's writes would
-    // be lost.
+    // Wait until the replica has the old values. Otherwise a node that is frozen later would return with writes that
+    // the other node lacks. It could then win the slot, and the other node's writes would be lost.
     if value == Some("old") {
         assert_eq!(wire.query_text("WAIT 1 0"), "1");
     }

@@ -25,8 +25,8 @@ pub const SENT_CHANGES_MAX: usize = 16 * 1024;
 /// Stands for all databases in a [`Kind::Flush`].
 pub const ALL_DATABASES: u8 = u8::MAX;
 
-/// The `hash` of a [`Kind::Flush`] that really deleted every key. Any other hash only means "unknown keys changed". A
-/// flush with another hash does not delete the other node's lists, sets, sorted sets and streams, which may be queues.
+/// The `hash` of a [`Kind::Flush`] that really deleted every key. A flush with any other hash only means "unknown keys
+/// changed". A node that merges the latter keeps its lists, sets, sorted sets and streams, which may be queues.
 pub const FULL_FLUSH_HASH: u64 = 1;
 
 /// The latest epochs of a slot's data, each with the count of effects at which it began. The present one comes first.
@@ -55,10 +55,11 @@ impl EpochHistory {
 pub enum Kind {
     /// The key expired or was evicted.
     Lapse,
-    /// A client changed the key without invalidating the old value on other nodes: an increment, a push, a longer TTL.
+    /// A client changed the key by an increment, a push or a longer TTL. After a partition, such a change does not make
+    /// the other side delete its value.
     Touch,
-    /// A client invalidated the key without storing a value: it shortened the TTL, or tried to delete or change a
-    /// missing key. Another node's value is stale then, although this node's data may be unchanged.
+    /// A client shortened the key's TTL, or tried to delete or change a missing key. Even if that changed nothing on
+    /// this node, the other side of a partition may still have the key, and its value is now stale.
     Absent,
     /// A client replaced or deleted a part of the key, such as a field.
     Edit,
@@ -106,8 +107,8 @@ pub struct ChangeList {
 }
 
 impl ChangeList {
-    /// The list that a node keeps after it has dropped the slot's data: only the changes that outdate values. It counts
-    /// as incomplete, so that no owner tries a partial resync.
+    /// The list that a node keeps after it has dropped the slot's data: only the changes that outdate values. It is
+    /// marked as incomplete, so that no owner sends only the differing keys to a node that has none.
     #[must_use]
     pub fn without_data(&self) -> Self {
         let changes = self.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()).collect();
@@ -178,8 +179,8 @@ impl ChangeList {
 pub struct OutdatedKeys {
     /// The age in ms of the losing owner's latest change, by database and key hash. The hash is `None` for a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
-    /// As `theirs`, but only for changes that outdate a key of any type. `Kind::Edit`, and flushes that only mean
-    /// "unknown keys changed", are left out, because they must not delete a list, set, sorted set or stream.
+    /// As `theirs`, but only for the changes that also outdate a list, set, sorted set or stream. Such a key may be a
+    /// queue, so it is not deleted for a `Kind::Edit`, or for a flush that only means "unknown keys changed".
     of_any_type: HashMap<(u8, Option<u64>), u32>,
     /// How many ms ago the winning owner last replaced or deleted each key.
     mine: HashMap<(u8, Option<u64>), u32>,

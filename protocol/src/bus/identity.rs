@@ -57,9 +57,10 @@ impl WriteId {
     /// Returns the `number` for the request whose counter is `counts.start`. The other requests in `counts` have the
     /// following numbers.
     ///
-    /// `settled` is the counter of the oldest request that may still be retried. The number's top byte `w` encodes that
-    /// bound: a request whose counter is at least 2^w below this id's will never be retried, so owners and replicas may
-    /// forget its reply. An id with `w` = 0 rules out no retry, and no later id rules out a retry of it.
+    /// The number also tells owners and replicas which stored replies they may forget. If its top byte is `w`, a
+    /// request whose counter is at least 2^w below this one's will never be retried. `w` is computed from `settled`,
+    /// the counter of the oldest request that may still be retried. An id with `w` = 0 lets no reply be forgotten, and
+    /// no later id lets its own reply be forgotten.
     pub fn number_with_window(counts: std::ops::Range<u64>, settled: u64) -> u64 {
         let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
         u64::from(window) << Self::COUNT_BITS | counts.start

@@ -307,7 +307,8 @@ impl CommandSpec {
 
     /// Whether the entry node runs the command on the whole cluster even for Redis Cluster clients, which usually send
     /// a command to each node themselves. True for WAIT. True for Rondache's own reports, because these clients do not
-    /// know them. True for flushes, because flushing node by node would miss slots that move meanwhile.
+    /// know to send them to each node. True for flushes, because flushing node by node would miss slots that move
+    /// meanwhile.
     #[must_use]
     pub const fn spans_cluster_at_any_port(&self) -> bool {
         matches!(self.spread, Spread::AllSlots(Merge::Flushed) | Spread::AllNodes(Merge::Replicas | Merge::Report))

@@ -61,9 +61,9 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Why a call is denied. If several ACL selectors deny it, the variant that is declared last is reported, because its
-/// selector passed the most checks. The `usize` in a variant is the index of the denied argument. `Database(0)` means
-/// that the selected database is denied, or that the command uses all databases.
+/// Why a call is denied. The variants are in the order of the checks. If several ACL selectors deny a call, the denial
+/// of the selector that passed the most checks is reported. The `usize` in a variant is the index of the denied
+/// argument. `Database(0)` means that the selected database is denied, or that the command uses all databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denial {
     /// The user may not use a database.

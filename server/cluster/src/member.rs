@@ -204,8 +204,8 @@ impl View {
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
         let taken: HashSet<ReplacementKey<'_>> =
             self.live().flat_map(|member| member.info.replacement_keys()).collect();
-        // Collect the addresses, names and dirs of leaving members, too. A dead member must still count as replaced
-        // after the node that replaced it has left.
+        // Collect the addresses, names and dirs of members that are leaving or have left, too. Suppose B replaces the
+        // dead member A, and later leaves. A must still count as replaced, not as missing.
         let mut left: HashMap<ReplacementKey<'_>, u64> = HashMap::new();
         for Member { info, .. } in self.members.values().filter(|member| member.info.is_leaving) {
             for place in info.replacement_keys() {

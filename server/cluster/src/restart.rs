@@ -105,7 +105,8 @@ pub struct Offer {
     pub served: Option<NodeRun>,
     /// Whether the run in `served` ended without a quorum, while other members may have been serving.
     pub was_cut_off: bool,
-    /// After a planned stop: the members that kept running, or stopped with this node. One of them may have the keys.
+    /// If this node's last stop was planned: the members that kept running, or stopped together with it. One of them
+    /// may have the cluster's keys.
     pub stayed: Vec<NodeRun>,
     /// The node's snapshot.
     pub snapshot: Option<SnapshotHeader>,

@@ -64,7 +64,8 @@ pub enum Order {
     Doubt(bool),
     /// Send the slot's commands to another node, and refuse the streams of earlier epochs.
     Follow {
-        /// The owner's epoch, or a later one to refuse that owner's stream, too.
+        /// Streams of epochs before this one are refused. It is the owner's epoch, or a later one if the owner's stream
+        /// must be refused, too.
         epoch: u64,
         /// `None`: the owner is dead, or no owner is known (epoch 0).
         owner: Option<Identity>,

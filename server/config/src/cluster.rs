@@ -173,8 +173,8 @@ impl Default for ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// How long owners remember write ids, so that a retry does not run twice. This is longer than an entry node may
-    /// retry a request plus the time to detect the owner's death.
+    /// How long owners remember write ids, so that a retry does not run twice. It must exceed the sum of two times: how
+    /// long an entry node may retry a request, and how long it takes to detect the owner's death.
     #[must_use]
     pub fn write_id_retention(&self, now_boot_ms: u64) -> Retention {
         Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * FAILURE_DETECTION_MAX_MS }

@@ -46,7 +46,8 @@ pub enum ForwardFailure {
         "BUSY The node that owns this slot is busy running a script. SCRIPT KILL or FUNCTION KILL at any node ends it"
     )]
     Busy,
-    /// Two owners in a row have died while this read was at them. It may crash nodes, so it is not sent to a third.
+    /// Two owners in a row have died while they had this read. The read may be what crashes them, so it is not sent to
+    /// a third.
     #[error("ERR two nodes have died while they had this request, so it is not sent to a third")]
     TwoOwnersDied,
     /// The command was split over slots, and the replies to its other parts already fill the size limit.

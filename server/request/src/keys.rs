@@ -27,8 +27,8 @@ pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, 
     });
 }
 
-/// The slot that holds all keys of `db`. `None` if `db` is not a whole database, or if the command uses only keys that
-/// its arguments name.
+/// For a command that may use keys which its arguments do not name: the one slot that holds all keys of `db`. `None`
+/// for any other command, or if `db` is not a whole database.
 pub fn whole_database_slot_for(db: Database, spec: &CommandSpec) -> Option<u16> {
     db.whole_slot().filter(|_| spec.may_use_unnamed_keys())
 }
@@ -148,7 +148,8 @@ pub fn keys_by_slot(db: Database, args: &Args<'_>, split: Split) -> Vec<(u16, u3
     keys
 }
 
-/// Adds the slots of a split command's keys to `refused`, so that later requests for these slots wait.
+/// Adds the slots of a split command's keys to `refused`. Later requests of the batch for these slots then wait, so
+/// that they do not overtake the command.
 pub fn mark_slots_refused(refused: &mut SlotSet, keys: &[(u16, u32)]) {
     keys.iter().filter(|(slot, _)| *slot < SLOTS).for_each(|(slot, _)| refused.insert(*slot));
 }

@@ -184,7 +184,8 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(crate) fn memory_max() -> usize {
     const SCRIPT_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
-    /// A script may use a sixth of the container's memory. That is a little less than a full node leaves free.
+    /// A script may use a sixth of the container's memory. A node that is at its memory limit leaves a little more than
+    /// that free.
     const CONTAINER_MEMORY_DIVISOR: u64 = 6;
     rondache_system::os::container_memory_limit_bytes()
         .map_or(SCRIPT_MEMORY_BYTES_MAX, |bytes| SCRIPT_MEMORY_BYTES_MAX.min(bytes / CONTAINER_MEMORY_DIVISOR))

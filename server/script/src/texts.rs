@@ -121,8 +121,8 @@ pub struct ScriptCache {
     /// An id that is unique in the process, which may run several nodes.
     id: u64,
     by_digest: Mutex<KeyedMap<Digest, Arc<Script>>>,
-    /// Counts the scripts that were added, and serves as the LRU clock for [`Script::used_at`]. With this clock,
-    /// repeated runs of a script write no timestamp until another script is added.
+    /// The LRU clock for [`Script::used_at`]. It advances only when a script is added. So repeated runs of a script
+    /// find `used_at` up to date, and need not write to it.
     newest: AtomicU64,
     evicted: AtomicU64,
     /// The length of all texts.

@@ -226,7 +226,7 @@ impl Workers {
         from.iter().chain(behind)
     }
 
-    /// Runs a task on a worker's thread, and waits if the worker's queue is full. `turn` chooses the worker.
+    /// Runs a task on worker number `turn`, modulo the number of workers. Waits if that worker's queue is full.
     pub async fn spawn(&self, turn: usize, task: impl Future<Output = ()> + Send + 'static) {
         let job = Job(Box::new(|| drop(tokio::spawn(task))));
         // If the worker has ended, the task is not needed any more.

@@ -122,8 +122,8 @@ impl<'e> EntryNode<'e> {
             worker.links.release_client_state(self.session.client.id);
         }
         let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
-        // Send the client's address and name if a request may enter the owner's slow log. A client with a name always
-        // sends them, because the owner may log even fast commands.
+        // Send the client's address and name if a request may enter the owner's slow log. Always send them for a client
+        // with a name: this node does not expect fast commands in that log, but the owner may log them.
         remote.client = (remote.may_enter_slow_log || !name.is_empty()).then_some((client.addr, name));
         if self.session.read_wait.is_over {
             remote.end_read_wait();
@@ -151,8 +151,8 @@ impl<'e> EntryNode<'e> {
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
             }
-            // Drop a split command's requests for dead nodes, but only after the backoff and before the deadline.
-            // Otherwise this loop would spin, because the next round may address the same dead owner again.
+            // Give up the parts of a split command that are addressed to dead nodes. Wait for the backoff first, and
+            // stop at the deadline: the command may address the same dead owner again at once, so this loop would spin.
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
             if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
                 remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
@@ -301,8 +301,8 @@ impl<'e> EntryNode<'e> {
         session.pushes.tracking = self.session.pushes.tracking.take();
         let watch = self.session.watch.take_if(|_| request_options.is_watched);
         let is_unwatched = request_options.is_watched && watch.is_none();
-        // The WATCH is missing here if another node held it. Changes may then have been missed, so use a watch that
-        // aborts EXEC. A retry of a transaction that has already run still gets its stored reply.
+        // If the client's WATCH was held by another node, this node may have missed changes of the watched keys. So use
+        // a watch that aborts EXEC. A retry of a transaction that has already run still gets its stored reply.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
         session.update_is_plain();
         let mut parser = RequestParser::new(RequestLimits::default());
@@ -410,7 +410,8 @@ impl RemoteRequestCollector for RemoteBatch {
         let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
         let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
         let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
-        // A transaction that is delayed on this node still needs the client's WATCH, so no later command may start first.
+        // A transaction whose WATCH is held on this node must end the batch. It runs later, and needs the session's
+        // WATCH until then, so no later command may run before it.
         let keeps_watch = matches!(place, ExecutionTarget::Unit(_)) && session.watch.is_some();
         let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
         let is_last = is_blocking
@@ -439,8 +440,8 @@ impl RemoteRequestCollector for RemoteBatch {
         let user = if runs_more { session.user_id() } else { 0 };
         // Client-side caching: decide whether the owner must report which keys the request reads. That is needed for
         // scripts, whose keys only the owner knows, and for blocking commands, which read at an unknown time. It is
-        // also needed with NOLOOP, where the client's own earlier write could silently remove this read from the
-        // tracking table.
+        // also needed with NOLOOP. Suppose the client pipelines `SET k` and `GET k`. This node records the GET before
+        // sending it. The SET's invalidation then removes that record, and NOLOOP hides it from the client.
         let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
             let is_tracked = state.records_reads() && (runs_more || is_blocking || state.tracker.options.noloop);
             state.caching = false;
@@ -473,8 +474,8 @@ impl RemoteRequestCollector for RemoteBatch {
             ExecutionTarget::Here => {}
             ExecutionTarget::Owner(slot) => {
                 let mut new_request = NewRequest { slot, ..new_request };
-                // Tell the owner if the client already watches keys. If that earlier WATCH was lost, EXEC must abort
-                // despite this new one.
+                // Tell the owner if this WATCH adds to an earlier one. If the owner does not have the earlier WATCH, it
+                // may have missed changes, and EXEC must abort.
                 new_request.request_options.is_watched =
                     is_watch && (session.watch.is_some() || session.remote.watched != Slots::None);
                 let new_request =
@@ -800,8 +801,8 @@ fn slot_owning_peers(routing: &Routing) -> Vec<PeerIndex> {
     owners
 }
 
-/// Moves a WATCH into the client's session. This is for a WATCH that waited for its slot's owner and then ran on this
-/// node. Without the move, the transaction would abort although no key has changed.
+/// Moves a WATCH from the temporary session of `run_local_batch` into the client's session. This is needed if a WATCH
+/// waited for its slot's owner and then ran on this node. Otherwise EXEC would find no WATCH, and abort.
 fn adopt_local_watch(session: &mut Session, watch: Watch) {
     // Adopt the WATCH only if no later command of the batch has ended it, and the client has no local one.
     if session.remote.watched != Slots::None && session.watch.is_none() {

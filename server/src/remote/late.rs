@@ -51,8 +51,9 @@ pub(super) fn append_blocked_state_frames(id: u64, blocked: &BlockedHandle, out:
     let _ = frame::finish(out, begun, FRAME_LEN_MAX);
 }
 
-/// Waits for the replicas, and then sends a reply frame, in which unconfirmed writes are marked. `nth` of each write is
-/// the index of its request. `count` is the number of requests.
+/// Waits until the replicas confirm the writes in `unacked`, and then sends the reply frame `payload`. Marks the writes
+/// that stay unconfirmed in that frame. `count` is the number of requests in the frame, and a write's `nth` is its
+/// index among them.
 pub(super) async fn reply_after_replica_acks(
     node: Arc<Node>,
     mut payload: Vec<u8>,

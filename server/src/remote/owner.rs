@@ -85,8 +85,8 @@ pub(crate) struct LinkServer {
     clients: HashMap<u64, Box<Session>>,
     /// The handle of the current frame's request, if that request has blocked.
     blocked: Option<BlockedHandle>,
-    /// The key is a blocked client's id at the entry node. The value is a guard that ends the wait when dropped, and
-    /// the client's id on this node.
+    /// The blocked commands, by the client's id at the entry node. Each has a guard that ends its wait when dropped,
+    /// and the client's id on this node.
     waiting: HashMap<u64, (DropGuard, u64)>,
     /// The queue for invalidations and delayed replies.
     pub(crate) late: Arc<DeferredFrameQueue>,
@@ -348,8 +348,8 @@ impl LinkServer {
         // anyway.
         if request_options.client != 0 {
             let before = self.waiting.insert(request_options.client, (ended.clone().drop_guard(), blocked.client_id()));
-            // Cancel the client's previous wait, unless both waits have the same client id on this node: cancelling by
-            // that id would end the new wait. The ids are the same while the client watches keys.
+            // Cancel the client's previous wait. Cancelling works by the client's id on this node, so skip it if the
+            // new wait has the same id: it would end the new wait. The id stays the same while the client watches keys.
             self.cancel_blocked_client(before.filter(|(_, id)| *id != blocked.client_id()));
         }
         tokio::spawn(late::reply_when_unblocked(self.node.clone(), id, blocked, ended, self.late.clone()));

@@ -88,9 +88,9 @@ struct Scratch {
     has_copies: bool,
 }
 
-/// Estimates how many keys a slot copy will add to a hash table, so that the table can grow in advance. The keys arrive
-/// in hash order. In a table that is too small they would pile up in the first buckets, and each insertion would probe
-/// all of those buckets.
+/// Estimates how many keys a slot copy will add to a hash table, so that the table can grow in advance. This matters
+/// because the keys arrive in hash order. In a table that grows only on demand, they would all pile up in the first
+/// buckets, and each insertion would have to probe all of those buckets.
 #[derive(Default)]
 struct KeyCountEstimator {
     /// The shard and the database.
@@ -111,8 +111,8 @@ impl KeyCountEstimator {
         }
         self.count += 1;
         self.count.is_multiple_of(KEYS_PER_ESTIMATE).then(|| {
-            // Underestimate by one standard deviation, and cap the estimate, because a hash table that has grown too
-            // large would not return its memory.
+            // Estimate low, because a hash table that has grown too large would not return its memory. So reduce the
+            // count by one standard deviation (its square root), and cap the result.
             let expected = (self.count - self.count.isqrt()) * ((1 << 32) - position) / (position - self.first).max(1);
             expected.min(self.count * KEYS_PER_ESTIMATE) as usize
         })
@@ -311,7 +311,8 @@ impl FrameApplier<'_, '_, '_> {
                 self.update_slot_or_refuse(slot, at.epoch, |control| control.verify_digest(at, digest));
             }
             Record::Drop { slot, epoch } => {
-                // A sender that does not own the slot may only drop a replica that the slot table does not list.
+                // Only the slot's owner may drop a replica that the slot table lists. Other senders may drop only an
+                // unlisted one.
                 let is_sender_owner = self.is_sender_owner(slot);
                 let routing = &self.replication.node.cluster.routing;
                 self.with_slot_control(slot, |control| {

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 
 use rondache_protocol::bus::replicate::{Refusal, SlotPosition};
 
-/// A replica that is not in the slot table is dropped after this many checks (about one per second) in which no stream
-/// has fed it. Normally it enters the table, or its owner reconnects, much sooner.
+/// How many checks (about one per second) a new replica may go without a stream from its owner before it is dropped.
+/// This applies only while the slot table does not list the replica. Normally it gets listed, or its owner reconnects,
+/// much sooner.
 pub(super) const CHECKS_UNTIL_ABANDONED: u8 = 10;
 
 /// The state of an incoming stream.
@@ -24,7 +25,8 @@ pub(super) struct Inbound {
     /// For each slot, the last refusal that was sent to the owner since the slot's copy began. It is repeated after a
     /// reconnect, in case it was lost.
     pub(super) refusals: BTreeMap<u16, SentRefusal>,
-    /// The slots that this stream has begun to copy here. Tracked to find replicas that their owner abandons.
+    /// The slots that this stream has begun to copy here. Tracked so that this node can drop a replica whose owner
+    /// stops sending before the slot table lists it.
     begun: BTreeMap<u16, StartedReplica>,
     connections: usize,
     /// Whether the peer was declared dead. This state is then reset when its last connection closes.
@@ -55,8 +57,8 @@ impl Inbound {
         Self { session, begun: std::mem::take(&mut self.begun), ..Self::default() }
     }
 
-    /// Handles a gap in the frames: the owner has discarded some, and given up this stream's replicas. Marks them as no
-    /// longer fed, so that they count as abandoned unless the owner copies them again.
+    /// Call this if frames are missing from the stream. The owner has then discarded them, and given up all replicas on
+    /// this stream. Marks these replicas as having no stream, so they count as abandoned unless they are copied again.
     pub(super) fn note_skipped_frames(&mut self) {
         self.parts.clear();
         self.begun.values_mut().for_each(|begun| begun.session = None);

@@ -49,9 +49,9 @@ const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica applies records for at least this long before the other tasks of its worker get a turn.
 const TIME_SLICE_MIN: Duration = Duration::from_millis(1);
 
-/// How long effects that no client waits for are collected into one frame. Sending a frame costs as much as twenty
-/// effects. With more slot owners each stream gets fewer effects, so the delay grows with `owners`. In a small cluster
-/// the delay is 0, because unsent effects are lost if their owner dies.
+/// How long the sender collects effects into one frame, if no client waits for them. This pays because sending a frame
+/// costs as much as twenty effects. The delay grows with `owners`, because each stream then gets fewer effects. It is 0
+/// in a small cluster, because a delay has a price: unsent effects are lost if their owner dies.
 fn effect_batching_delay(owners: u32) -> Duration {
     const OWNERS_PER_DELAY_STEP: u32 = 5;
     const BATCHING_DELAY_STEP_MS: u32 = 2;
@@ -241,8 +241,8 @@ impl TimeSlice {
         APPLY_TIME.set(APPLY_TIME.get() + time);
     }
 
-    /// Yields if the time slice is used up. The next slice lasts as long as the worker's other tasks ran during the
-    /// yield, so that replication keeps up with busy clients. Time spent on other replication streams is subtracted, or
+    /// Yields if the time slice is used up. The next slice lasts as long as the worker's other tasks have just run, so
+    /// that replication gets as much time as busy clients. Time spent on other replication streams does not count, or
     /// two streams would lengthen each other's slices without end.
     async fn yield_if_over(&mut self) {
         if self.left.is_zero() {

@@ -199,7 +199,8 @@ impl Replication {
     /// Closes the streams to dead peers. Records whether a replica is out of memory or a stream has overflowed, and
     /// sends the streams' events to the coordinator. Call it several times a second.
     pub fn tick(&self) {
-        // Close streams to dead peers. A late order of the coordinator can create streams after the peer's death.
+        // Close streams to dead peers on every tick, because a delayed order of the coordinator can create new streams
+        // to a peer that is already dead.
         let routing = &self.node.cluster.routing;
         let peer_of = |to: &Identity| routing.index_of(to).and_then(|index| routing.peer(index));
         let peers: Vec<_> = self.outgoing.read().keys().filter_map(peer_of).collect();
@@ -238,8 +239,8 @@ impl Replication {
         if losses.has_overflowed || !losses.closed.is_empty() {
             self.remove_and_report_lost_replicas(slots);
         }
-        // Also report the replicas that a write has already removed when it found the stream closed. Those events are
-        // still queued in the stream, and no connection is left to forward them.
+        // A write that finds a stream closed removes the replica itself, and queues a `Lost` event in the stream.
+        // Report these events here, because a closed stream has no connection that would forward them.
         for stream in losses.closed {
             for event in stream.take_events() {
                 if let StreamEvent::Lost { slot, epoch } = event {

@@ -50,8 +50,8 @@ const SHARDS_SWEPT_PER_CHECK: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
 /// hour, and longer on an idle or a large node.
 const SLOT_DIGESTS_PER_CHECK: u16 = 2;
-/// Computing a slot's digest reads all keys of its shard. To spread that cost, the mover then sends no digests for
-/// (keys in the shard / this value) periodic checks.
+/// Computing a slot's digest reads all keys of its shard. To limit that cost, the mover then pauses its digests: for
+/// one periodic check per this many keys in the shard.
 const KEYS_PER_SKIPPED_CHECK: usize = 2048;
 /// The upper limit of `checks_to_skip`. A digest reads only a part of a huge shard, so the pause between two digests
 /// need not grow further with the shard's size.
@@ -245,7 +245,7 @@ impl Mover {
         }
     }
 
-    /// The peers that are at their `maxmemory`, and for which nothing may be evicted.
+    /// The peers that are at their `maxmemory`, and for which this node cannot make room by evicting keys.
     fn peers_out_of_memory(&self) -> Vec<Identity> {
         if !self.replication.node.memory.has_replica_out_of_memory() {
             return Vec::new();

@@ -25,8 +25,8 @@ pub(super) struct EvictionRequester {
 impl EvictionRequester {
     pub(super) fn new(node: &Node) -> Self {
         let mut demand = node.memory.subscribe_to_eviction_demand();
-        // Send the current memory state at once, because the previous connection may have lost it. Evictions that were
-        // requested earlier are not requested again.
+        // Send the current memory state at once, because the last message may have been lost with the previous
+        // connection. Evictions that were requested earlier are not requested again.
         demand.mark_changed();
         let sent_shares = demand.borrow().shares;
         Self { demand, sent_shares, was_behind: false }
@@ -63,7 +63,7 @@ impl EvictionRequester {
 
 impl Replication {
     /// Evicts the fraction of keys that a replica has asked for, and records whether the replica stays out of memory.
-    /// The same request arrives on every stream, so the fraction is divided by the number of streams.
+    /// The replica sends the same request on each of its streams, so each call evicts only its stream's part.
     pub(super) fn evict_for_replica(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
         let share = f64::from(share) / f64::from(EVICTION_SHARE_ALL) / f64::from(self.stream_count);
         let stays_full = blocking::with_background_keyspace(&self.node, |ks, settings, rng| {

@@ -25,8 +25,8 @@ use super::Replication;
 /// microseconds.
 const LOCK_TIMEOUT: Duration = Duration::from_micros(500);
 
-/// In a healthy cluster, a change stays in the change list for this long after the replicas have it. By then gossip
-/// suspects any member that has missed it.
+/// In a healthy cluster, a change stays in the change list for this long after the replicas have it. A member that is
+/// cut off may need the change later. Within this time gossip suspects that member, which stops the trimming.
 const CHANGE_LIST_RETENTION_MS: u64 = 1_000;
 /// Change lists are trimmed only once the cluster has been healthy for this long. So a member that returns from a
 /// partition has time to request the lists.
@@ -106,8 +106,8 @@ impl NodeStorage {
         }
     }
 
-    /// Carries out the orders under one lock of the slot's shard, or defers them if the shard stays locked. The route
-    /// follows from the slot's role in the store, and both change under that lock.
+    /// Carries out the orders under one lock of the slot's shard, or defers them if the shard stays locked. The slot's
+    /// route is updated under the same lock, so that it always matches the slot's role in the store.
     fn execute_or_defer(&mut self, slot: u16, orders: Vec<Order>) {
         let replication = self.replication.clone();
         let (cluster, now_ms) = (&replication.node.cluster, (self.now_ms)());

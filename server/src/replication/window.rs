@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-/// The queueing delay that slot copies may add, on top of a quarter of the round-trip time.
+/// The window shrinks if a chunk's acknowledgement takes longer than 1.25 times the shortest round trip plus this.
 const TARGET_QUEUE_DELAY_MS: u64 = 10;
 const WINDOW_BYTES_MIN: usize = 256 * 1024;
 /// If a chunk of a slot copy stays unacknowledged this long, the mover stops waiting for room in that stream's window,

@@ -30,8 +30,9 @@ fn run(node: &Node) {
     let (memory, state) = (&*node.memory, &node.memory.compaction);
     state.thread.get_or_init(thread::current);
     let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), CompactionPolicy::default());
-    // `calm_passes` counts the compactor's passes since the data last changed. A full scan takes `ADDRESS_STRIPES`
-    // passes. Compression stops after two full scans (one samples, one compresses), because more would gain nothing.
+    // `calm_passes` counts the compactor's passes since the data last changed. A pass covers only a part of the
+    // entries, and `ADDRESS_STRIPES` passes cover all. Compression stops once all were covered twice: first to sample
+    // them for dictionaries, then to compress them. More passes would gain nothing.
     let (mut seen, mut calm_passes) = (None, 0);
     let (mut rested_at, mut purged_at, mut has_freed) = (Instant::now(), Instant::now(), false);
     let mut sample = node.memory.charge(0);
@@ -58,7 +59,8 @@ fn run(node: &Node) {
         let began = Instant::now();
         let rest = match rested_at.saturating_duration_since(began) {
             _ if !is_compressing && !task.defragments => Duration::MAX,
-            // A long sleep means that compression could free no memory. Do not sleep if there is memory to defragment.
+            // The policy asks for a long sleep if compression has freed no memory. Skip it if there is memory to
+            // defragment.
             rest if task.defragments && rest > IDLE_INTERVAL / 4 => Duration::ZERO,
             rest => rest,
         };

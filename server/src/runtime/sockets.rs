@@ -69,8 +69,8 @@ impl Sockets {
     }
 
     /// Duplicates the sockets that stay open until the final snapshot is saved: the admin port, and the main port of a
-    /// standalone Redis replacement. They keep a new process from starting too early, and let tools wait for the save.
-    /// A cluster's client ports must close at once.
+    /// standalone Redis replacement. A new process cannot bind these ports, so it cannot start before the snapshot is
+    /// complete. Tools can wait for them to close. A cluster's client ports must close at once.
     pub(super) fn ports_held_until_saved(&self, settings: &Settings) -> Vec<OwnedFd> {
         let is_main = |port: &&Port| port.purpose == PortKind::Main && settings.is_standalone_redis();
         let main = self.clients.iter().filter(is_main).map(|port| port.socket.as_fd());

@@ -22,7 +22,8 @@ pub(super) fn cut_in_two(world: &mut World) {
     world.history.cut_off.clone_from(&without_quorum);
     let cut_ms = world.now_ms;
     let is_one_way = world.random.u8(..4) == 0;
-    // Expect no node to keep its slots in a one-way cut: the minority still gets slot table updates, and gives them up.
+    // In a one-way cut the minority still gets slot table updates, and gives up its slots. So expect no node to keep
+    // any.
     let owners = if is_one_way { BTreeMap::new() } else { world.serving_host_by_slot() };
     world.cut_off(&side, is_one_way);
     let ms = world.random.u64(500..4 * QUORUM_LOSS_DETECTION_MS);

@@ -25,8 +25,8 @@ pub(super) enum Scenario {
     Several,
     /// As `Calm`, with reads from replicas.
     Replicas,
-    /// Clients pause. A node freezes or is cut off, is back for less time than its slots need to be replicated, and
-    /// then dies or is cut off again.
+    /// While the clients pause, a node freezes or is cut off. It returns, but too briefly for its slots to be
+    /// replicated. Then it dies or is cut off again.
     Faltering,
     /// One node after the other dies, some of them a moment after they joined. Between two deaths there is time to
     /// replicate the slots.
@@ -271,9 +271,9 @@ fn play_repeated_isolation(world: &mut World) {
 const CHANGES_DROPPED_AFTER_MS: u64 = 7_000;
 
 fn play_stepwise_heal_with_crash(world: &mut World) {
-    // With two replicas, old keys must survive the partition and the crash. So pause the clients until the change lists
-    // are empty. Otherwise a side that begins without a slot's data would treat the keys in these lists as changed
-    // during the partition.
+    // With two replicas, the check expects keys from before the partition to survive it and the crash. But a side that
+    // starts a slot without data treats every key in the other side's change list as changed during the partition. So
+    // first pause the clients until the change lists are empty.
     if world.options.replicas > 1 {
         world.set_clients_running(false);
         world.run(CHANGES_DROPPED_AFTER_MS);
@@ -469,8 +469,8 @@ fn play_restart_while_isolated(world: &mut World) {
     world.hosts_without_clients.clear();
 }
 
-/// Makes a replica switch to the epoch of a new owner that no other node ever learns of. It is injected directly,
-/// because random faults never kill that owner within the necessary millisecond.
+/// Simulates a new owner that sends one record to a replica, and dies before any other node learns of it. The replica's
+/// epoch is raised directly, because random faults never kill an owner within that millisecond.
 fn play_lost_ownership_claim(world: &mut World) {
     let slot = world.random.u16(..world.options.slots);
     let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());

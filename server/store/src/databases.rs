@@ -160,8 +160,8 @@ impl Keyspace<'_> {
         let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
-        // Append no special flush effect for a whole (single-slot) database. Its shard is locked, maybe by a
-        // transaction, so the flush is replicated like any command, in order with the others.
+        // A whole (single-slot) database needs no special flush effect. Its one shard stays locked during the command,
+        // so the flush is replicated like any other command. That also keeps it in order within a transaction.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
         let (limits, at_ms, is_listed) = (self.store().changes(), self.change_time_ms(), self.records_effects());
         self.for_each_shard_of(db, |shard_index, shard| {
@@ -272,8 +272,8 @@ impl Keyspace<'_> {
     }
 }
 
-/// Whether a key is in a database of this shard, even if it has expired. A watch deletes an expired key when it starts.
-/// So if a watched key has an entry, the key was alive at some time during the watch.
+/// Whether a key is in a database of this shard, even if it has expired. Removing a watched key must abort EXEC even
+/// then: WATCH deletes a key that has already expired, so this one was alive at some time during the watch.
 fn has_entry(shard: &Shard, db: usize, key: &[u8]) -> bool {
     shard.db(db).is_some_and(|db| db.get(key).is_some())
 }

@@ -52,8 +52,8 @@ use crate::{
 /// be locked while a reply or a replica's copy of it is being sent.
 pub const EMBEDDED_LEN_MAX: usize = 16 * 1024;
 
-/// A value is split over two blocks only if a single block would waste more than this many bytes plus 1/20 of the bytes
-/// that it uses.
+/// The allocator rounds a block up to its size class. A value is split over two blocks only if that rounding would
+/// waste more than this many bytes plus 1/20 of the bytes in use.
 const TOLERATED_SLACK_BYTES: usize = 20;
 const TOLERATED_SLACK_DIVISOR: usize = 20;
 
@@ -747,8 +747,8 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Whether the string stays uncompressed until it is replaced, because it was changed in place (APPEND, SETRANGE,
-    /// SETBIT …) or does not compress well. OBJECT ENCODING reports `raw` for it, as for any string long enough to be
-    /// compressed.
+    /// SETBIT …) or does not compress well. OBJECT ENCODING then reports `raw`. That does not reveal failed
+    /// compression, because every string that is long enough to be compressed reports `raw` anyway.
     #[must_use]
     pub fn is_raw(self) -> bool {
         self.flags() & RAW_ENCODING_FLAG != 0

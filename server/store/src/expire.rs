@@ -120,7 +120,8 @@ impl Sweeper {
         if database.sweep.is_none() && database.deadline_min_ms > now_ms {
             return;
         }
-        // A new sweep resets `deadline_min_ms`. That field then tracks the earliest deadline set during the sweep.
+        // A new sweep resets `deadline_min_ms`, which then covers only the deadlines that commands set meanwhile. The
+        // sweep finds the earliest of the other deadlines, and merges it in when it ends.
         let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
             position: 0,
             remaining_deadline_min_ms: u64::MAX,
@@ -143,7 +144,7 @@ impl Sweeper {
                     Some(deadline_ms) => {
                         sweep.remaining_deadline_min_ms = sweep.remaining_deadline_min_ms.min(deadline_ms);
                         // If the key is past its TTL but kept by a `STALE` rule, invalidate it in client-side caches.
-                        // Otherwise clients might never read it from the node, and so never reload it.
+                        // Otherwise clients could use their cached copies forever, and no read would trigger a reload.
                         if let Some(observer) =
                             tracking.filter(|_| has_expired && entry.deadline_ms() >= Some(sweep.from_ms))
                         {

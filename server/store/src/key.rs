@@ -23,8 +23,8 @@ impl<'a> Key<'a> {
         Self { bytes, hash: hash_key(bytes, seed), slot: database.slot_of(bytes) }
     }
 
-    /// The shard that holds the key's slot. Neighbouring slots are in different shards, because a node owns runs of
-    /// slots.
+    /// The shard that holds the key's slot. Neighbouring slots are in different shards. A node owns ranges of
+    /// consecutive slots, so this spreads its keys over many locks.
     #[inline]
     #[must_use]
     pub const fn shard(&self) -> usize {

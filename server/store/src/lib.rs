@@ -215,8 +215,8 @@ impl Store {
         self.stand_in.get_or_init(|| stand_in);
     }
 
-    /// Lets the calling thread do urgent work, such as replying `BUSY`, while it runs a script that is over its time
-    /// limit or waits for that script's shards.
+    /// Runs the hook for urgent work, such as replying `BUSY`, if a script is over its time limit. It is for threads
+    /// that the script holds up: the one that runs the script, and those that wait for the script's shards.
     pub fn run_busy_script_hook(&self) {
         if let Some(stand_in) = self.stand_in.get().filter(|_| self.is_script_overdue()) {
             stand_in();

@@ -277,7 +277,7 @@ impl Shard {
         (0..self.db_count()).filter_map(|db| self.db(db)).map(|db| db.table.len()).sum()
     }
 
-    /// Finds a key of the small queue by the part of its hash that the queue's records contain.
+    /// Finds a key that is in S3-FIFO's small queue of new keys. That queue stores only a part of each key's hash.
     pub(crate) fn find_in_small_queue(&self, partial_hash: u64) -> Option<(usize, Location)> {
         (0..self.db_count()).find_map(|db| {
             Some((db, self.db(db)?.table.find_by_tag_and_meta(partial_hash, super::bucket::META_IN_SMALL_QUEUE)?))

@@ -26,8 +26,8 @@ pub(crate) struct RunningSnapshot {
     /// The old values of keys that were changed before the snapshot reached them. No lock is taken under this one.
     /// Bound: each key once; the snapshot empties the buffer at every step.
     pub(crate) ahead: Mutex<RecordBuffer>,
-    /// As `ahead`, for compressed strings, with their databases. They stay compressed, or they could need many times
-    /// the node's memory.
+    /// As `ahead`, for compressed strings, with their databases. They stay compressed here, because uncompressed they
+    /// could need many times the node's memory.
     pub(crate) compressed_ahead: Mutex<Vec<(usize, EntryBox)>>,
 }
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A stampede has at least this many loads.
 const STAMPEDE_LOADS_MIN: u8 = 4;
-/// Misses of a key at most this many seconds apart belong to one stampede. For this long after its last miss, a
-/// repeatedly missed key is not replaced by another key as the shard's `LatestMiss`.
+/// Misses of a key at most this many seconds apart belong to one stampede. A shard tracks only one missing key
+/// (`LatestMiss`). Once that key was missed repeatedly, no other key displaces it for this long after its last miss.
 const MISS_GAP_S_MAX: u16 = 1;
 /// A SET counts as a load for this many seconds after the last miss.
 const LOAD_DURATION_S_MAX: u16 = 10;

@@ -149,7 +149,8 @@ impl Demo {
             let (out, stdout) = UnixStream::pair().unwrap();
             out.set_read_timeout(Some(SETTLE_TIMEOUT)).unwrap();
             let process = command.stdin(Stdio::piped()).stdout(OwnedFd::from(stdout)).spawn().unwrap();
-            // `command` holds the demo's end of the socket, which would hide that the demo has ended.
+            // `command` still holds the demo's end of the socket. While that is open, a read would not see end-of-file
+            // when the demo exits.
             drop(command);
             let mut demo = Self { out: BufReader::new(out), process };
             demo.read_until_menu().map(|text| (demo, port, text))

@@ -49,7 +49,8 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
     while !cluster.nodes[1].node().hub.broadcasts.has_peers() {
         std::thread::yield_now();
     }
-    // For keyspace events, a cluster client subscribes at every node, but a client of the main port at only one.
+    // A cluster client subscribes to keyspace events at every node, so each node sends it only its own events. A client
+    // of the main port subscribes at one node, and must get the events of all nodes there.
     let redirect = |at: usize| Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
     let (mut plain, mut far, mut near) = (cluster.connect(0), redirect(0), redirect(1));
     for listener in [&mut plain, &mut far, &mut near] {

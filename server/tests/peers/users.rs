@@ -40,7 +40,7 @@ fn forwarded_scripts_have_the_permissions_of_their_caller() {
     let key = formed.key_with_owner_and_replica(1, 0);
     let script = |name: &str| format!("EVAL return(redis.call('{name}',KEYS[1])) 1 {key}");
     let denied = "-ERR ACL failure in script: User app has no permissions to run the 'del' command";
-    // The owner may learn of the user only after the first script has reached it.
+    // The test does not wait for the new user to reach the key's owner, so the first script may arrive there earlier.
     formed.connect(0).assert_reply("ACL SETUSER app on >secret ~* +eval +get +multi +exec", "+OK\r\n");
     let mut client = connect_as_app(&formed, 0);
     client.assert_reply(&script("get"), "$-1\r\n");

@@ -29,7 +29,8 @@ pub(super) struct FleetStats {
     pub(super) reads: u64,
     pub(super) hits: u64,
     pub(super) errors: u64,
-    /// The longest delay of a tick behind its schedule. If it is large, the measured load on the origin is too low.
+    /// The longest delay of a tick behind its schedule. If it is large, the fleet could not keep up its rate of reads,
+    /// so the measured load on the origin is too low.
     pub(super) late_ns_max: u64,
 }
 
@@ -103,7 +104,8 @@ impl<'a> Fleet<'a> {
         let origin = &mut self.origin;
         let answered: Vec<u64> = std::iter::from_fn(|| origin.pop_completed(now_ns)).collect();
         self.store(client, &answered)?;
-        // Subtract running totals instead of rounding each tick's count, so that fractions of a read carry over.
+        // A tick's share of the rate may be a fraction, such as 2.5 reads. Subtracting running totals gives 2, 3, 2, 3
+        // reads. Rounding each tick's count would change the rate.
         let total_at = |time: Duration| (time.as_secs_f64() * self.args.rate as f64) as usize;
         let reads = total_at(due + TICK) - total_at(due);
         let keys: Vec<u64> = (0..reads).map(|_| self.distribution.draw(&mut self.rng)).collect();

@@ -42,7 +42,8 @@ pub(crate) struct ValueResult {
     cpu_ns: [Vec<f64>; 2],
 }
 
-/// Measures a value size: every server is started afresh and filled, and then they take turns.
+/// Measures memory and CPU with values of `size` bytes. Starts and fills all servers first. Each round then loads one
+/// server after the other.
 pub(crate) fn measure(setting: &CompareSetup<'_>, size: usize, results: &mut Results) -> Result<()> {
     let keys = (DATA_BYTES / size as u64).clamp(KEYS_MIN, KEYS_MAX);
     let connections = (IN_FLIGHT_BYTES_MAX / size).clamp(1, setting.args.connections);

@@ -46,7 +46,8 @@ impl CacheServers {
             }
             std::thread::sleep(Duration::from_millis(100));
         }
-        // Wait one lease: the shield distrusts values for that long after their slot has moved.
+        // The slots have just moved. For one `LEASE` after a move, the shield may treat a newly stored value as
+        // outdated, and have it loaded again. Wait until that is over.
         std::thread::sleep(LEASE);
         Ok(cache)
     }

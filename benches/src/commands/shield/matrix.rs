@@ -53,7 +53,7 @@ struct CellStats {
     loads: u64,
     /// Requests that ended with an error.
     failures: u64,
-    /// The longest time by which a request exceeded the load time, ignoring the first second.
+    /// The duration of the slowest request, minus the time of one load. Requests of the first second are ignored.
     delay: Duration,
     /// Whether a caller got an outdated value three `LEASE`s after the last write.
     saw_outdated_value: bool,

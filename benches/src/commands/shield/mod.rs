@@ -162,8 +162,8 @@ impl Scenario {
         cache.fill(plan)?;
         let mut ports = cache.ports();
         if self == Self::Writers {
-            // Connect only to the first two nodes, because the third will die. A DEL that never reaches the cache is
-            // the application's problem.
+            // Connect only to the first two nodes, because the third will be killed. A DEL sent to it could be lost and
+            // leave a stale value, which would not be the cache's fault.
             ports.truncate(2);
         }
         let mut application = Application::start(args, plan, &ports)?;

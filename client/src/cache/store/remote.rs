@@ -81,8 +81,8 @@ impl RemoteStore {
     pub(super) async fn fill(&self, name: &Bytes, token: &Token, value: &[u8], ttl_ms: u64) -> Result<bool, Failure> {
         let fill = match token {
             Token::Lease(token) => key_command("FILL", name, Purpose::Table).arg(token),
-            // A delayed SET could bring an old value back, so it follows the stricter retry rules of application
-            // writes.
+            // Without a lease, nothing stops a delayed SET from bringing an old value back. So use
+            // `Purpose::Application`, whose retry rules are stricter.
             Token::Unchecked => key_command("SET", name, Purpose::Application),
         };
         self.run_with_breaker(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms))).await

@@ -31,8 +31,8 @@ use crate::{
 };
 
 const STALENESS_MAX: Duration = Duration::from_secs(1);
-/// How often a tracking connection sends PING. This is much shorter than `STALENESS_MAX`, because locally cached values
-/// become unusable when no reply has arrived for `STALENESS_MAX`.
+/// How often a tracking connection sends PING. Each reply proves that the earlier invalidations have arrived. Without a
+/// reply for `STALENESS_MAX`, locally cached values become unusable, so this interval is much shorter.
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A table as a receiver of invalidations. It gets the keys of all tables, and picks its own by their prefix.

@@ -103,8 +103,8 @@ struct PendingRequest {
     /// The index in `Queue::slots` where the caller waits for the reply. `NO_WAITER` drops the reply.
     slot: u32,
     replies_left: u32,
-    /// The node may have executed the request once this many bytes were written, counted from the start of the
-    /// connection.
+    /// The node cannot execute the request before this many bytes were written to the connection, in total. If the
+    /// connection ends earlier, the request counts as not sent.
     executable_after_bytes: u64,
     deadline: Instant,
     /// The encoded request of a GET that was not sent, because it shares the reply of an equal GET before it. If that
@@ -289,7 +289,7 @@ impl Queue {
         if self.in_flight.len() >= self.limits.in_flight {
             return Err(Refusal::Busy(BusyLimit::InFlight(self.limits.in_flight)));
         }
-        // Check only the bytes already queued, so that a command larger than the limit can still be sent.
+        // Do not count the new request's bytes. Otherwise a command larger than the limit could never be sent.
         if self.out.len() + self.taken_len >= self.limits.bytes {
             return Err(Refusal::Busy(BusyLimit::QueuedBytes(self.limits.bytes)));
         }

@@ -186,8 +186,8 @@ impl CircuitBreaker {
         false
     }
 
-    /// Records that the node has not replied in time. Returns whether this failure opened a closed breaker. So it
-    /// returns `false` if the breaker was open or half open before.
+    /// Records that the node has not replied in time. Returns `true` only if the breaker was closed and this failure
+    /// opened it.
     pub(crate) fn record_failure(&self, now: Instant, rng: &mut fastrand::Rng) -> bool {
         let mut inner = self.inner.lock();
         self.is_closed_without_failures.store(false, Ordering::Relaxed);

@@ -58,8 +58,8 @@ pub(super) const KEYSPACE_COMMAND_TEMPLATES: &str = "DBSIZE , ~KEYS k* , *SCAN @
     INVALIDATE k1 => EVAL return(redis.call('DEL',unpack(redis.call('KEYS','k1*')))) 0 , ?RANDOMKEY , FLUSHDB , ~KEYS * , \
     SET last v , RANDOMKEY";
 
-/// Commands without a template. `CollectionScan` tests the scans of collections. FLUSHALL would delete the keys of that
-/// test. A slot move aborts a WATCH, and a cluster refuses SWAPDB. Valkey 9.1.0 has no equivalent of FETCH, FILL,
+/// Commands without a template. `CollectionScan` tests SSCAN, HSCAN and ZSCAN, and FLUSHALL would delete the keys that
+/// it scans. A slot move aborts a WATCH, and a cluster refuses SWAPDB. Valkey 9.1.0 has no equivalent of FETCH, FILL,
 /// RELEASE, INCREX, XACKDEL and XDELEX.
 const COMMANDS_WITHOUT_TEMPLATE: &str =
     "sscan hscan zscan flushall watch swapdb fetch fill release increx xackdel xdelex pfdebug lolwut";

@@ -118,8 +118,9 @@ struct SessionComparer {
     rondache: Server,
     /// A connection to the owner of the keys, if that is not the entry node.
     owner: Option<Wire>,
-    /// For each connection, the keys that Rondache has invalidated since their last read. An invalidation from another
-    /// node can be late or superfluous. So when Valkey invalidates one of these keys, Rondache need not do so again.
+    /// For each connection, the keys that Rondache has invalidated since their last read, so that the client no longer
+    /// caches them. When Valkey invalidates such a key, Rondache need not do so again. The case arises because an
+    /// invalidation from another node can be late or superfluous.
     dropped: [BTreeSet<String>; CONNECTIONS],
     /// Whether each connection caches only what follows `CLIENT CACHING YES`.
     opts_in: [bool; CONNECTIONS],

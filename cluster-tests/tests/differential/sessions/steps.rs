@@ -65,7 +65,7 @@ const TRACKING_OPTIONS: &str =
     "ON , ON , ON NOLOOP , ON NOLOOP , ON OPTIN , ON OPTOUT , ON BCAST , ON BCAST PREFIX {t}s NOLOOP";
 
 /// Commands that one connection sends in one write. Afterwards no transaction is open, and `CLIENT REPLY` is on. Only
-/// the last command may block, and a blocking command always has another command before it.
+/// the last command may block. Another command always precedes it, so that the test has a reply to wait for.
 #[derive(Clone)]
 pub(super) struct Step {
     pub(super) connection: usize,

@@ -230,8 +230,8 @@ pub enum ChannelKind {
     Plain = 0,
     /// Subscribers of a shard channel.
     Shard = 1,
-    /// Subscribers of a keyspace event's channel, except clients that subscribe at every node and so receive the event
-    /// from its source.
+    /// Subscribers of a keyspace event's channel, except clients at the redirect port. Those subscribe at every node,
+    /// so they already get the event from the node where it happened.
     Event = 2,
 }
 

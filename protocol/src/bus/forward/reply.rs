@@ -30,8 +30,8 @@ pub enum Status {
     /// No reply yet: another client is loading the value, or the command runs in steps and has not finished. Resend it
     /// soon.
     Pending = 8,
-    /// As `Done`, and the client now holds a lease to load the key. The client's other reads must stop waiting for
-    /// values that are being loaded, or they would delay the client's own load.
+    /// As `Done`, and the client now holds a lease to load the key. The entry node must stop the client's other reads
+    /// from waiting for loads by other clients. Otherwise they would delay this reply, and with it the client's load.
     Leased = 9,
 }
 

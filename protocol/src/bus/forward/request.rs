@@ -49,8 +49,8 @@ pub struct RequestOptions {
     /// The client's id, if the requests use state that the receiving node keeps for it, such as watched keys. Otherwise
     /// 0.
     pub client: u64,
-    /// Identifies the client as the holder of a lease, if its read gets one. Used instead of `client` for reads that
-    /// need no other state at the receiver. 0 if unused, or if `client` is set.
+    /// The id under which the client holds a lease, if its read gets one. It replaces `client` for reads that need no
+    /// other state at the receiver. 0 if unused, or if `client` is set.
     pub reader: u64,
     /// Whether the reader can wait for a value that another client is loading.
     pub patience: LoadWaitMode,

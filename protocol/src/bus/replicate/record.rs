@@ -164,8 +164,9 @@ pub enum Record<'a> {
     Effect(Effect<'a>),
     /// One key of a slot that is being copied, with its present value.
     Entry(KeyRecord<'a>),
-    /// A write's id and reply, for answering retries, without its effect. Sent while a slot is copied, if the key has
-    /// not been copied yet: its new value will arrive as a [`Record::Entry`].
+    /// A write's id and reply without its effect, so that the replica can answer a retry after a failover. Sent for a
+    /// write that changed nothing. Also sent during a slot copy, for writes whose result arrives as a
+    /// [`Record::Entry`].
     Wrote {
         /// The slot.
         slot: u16,

@@ -53,8 +53,8 @@ impl RequestLimits {
         }
     }
 
-    /// Whether these are the limits for unauthenticated clients, which get other error texts. The values alone show
-    /// that, because `proto-max-bulk-len` cannot be set as low as `UNAUTHENTICATED_BULK_LEN_MAX`.
+    /// Whether these are the limits for unauthenticated clients, which get other error texts. No flag is needed for
+    /// that: `proto-max-bulk-len` cannot be set as low as `UNAUTHENTICATED_BULK_LEN_MAX`.
     const fn are_unauthenticated(&self) -> bool {
         self.bulk_len_max <= UNAUTHENTICATED_BULK_LEN_MAX && self.args_max <= UNAUTHENTICATED_ARGS_MAX
     }

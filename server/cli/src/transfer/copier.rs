@@ -41,7 +41,8 @@ const CLOCK_SKEW_TOLERANCE_MS: u64 = 1000;
 const BYTES_PER_COMPRESSION_CHECK: usize = 512 * 1024;
 const COMPRESSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How a node refuses one large value. Smaller ones still fit, unlike after any other `OOM`.
+/// The error with which a node refuses one large value. The copy skips that key and goes on, because smaller values
+/// still fit. Any other `OOM` error ends the copy.
 const VALUE_TOO_LARGE_ERROR: &[u8] = b"OOM command not allowed: this node has no room for a request or value";
 
 /// The state of a transfer that the copiers of all its sources share.

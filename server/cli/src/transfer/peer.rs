@@ -202,8 +202,8 @@ impl ServerConnection {
         Ok(())
     }
 
-    /// Call this after the last read. A node's status lags behind its replies, so a short copy could otherwise end
-    /// between a failover and its report.
+    /// Repeats `check_no_slot_is_cut_off` after a pause. Call it after the last read. A node may serve a slot empty
+    /// before its INFO shows that, so without the pause a short copy could miss keys and still report success.
     pub(super) fn confirm_no_slot_was_cut_off(&mut self) -> Result<()> {
         if self.is_rondache {
             thread::sleep(STATUS_LAG_MAX);

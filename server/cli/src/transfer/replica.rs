@@ -44,16 +44,16 @@ const ACK_EVERY: Duration = Duration::from_millis(250);
 /// After copying out-of-sync keys again, pause this many times as long as the copying took. That leaves the source time
 /// for its clients even if the keys are large.
 const RECOPY_PAUSE_FACTOR: u32 = 4;
-/// If a replayed write finds a TTL below this at the destination, its key is copied again: the key may have expired
-/// between the PTTL check and the write.
+/// A PTTL at the destination precedes each replayed update. If it returns less than this, the key is copied again,
+/// because it may have expired between the PTTL and the update.
 const SAFE_REPLAY_TTL_MS_MIN: i64 = 1000;
 
 /// Commands of the stream that change no key.
 const IGNORED_COMMANDS: [&str; 7] = ["ping", "multi", "exec", "replconf", "publish", "spublish", "script"];
-/// Commands that are not replayed; their keys are copied again instead. Some depend on more than the keys that they
-/// name. Some depend on the server: hash fields may have expired early, and equal HyperLogLogs may have different
-/// bytes. Some set a relative TTL (in streams before Redis 7), which would start late at the destination and get jitter
-/// there.
+/// Commands that could have another result at the destination, so their keys are copied again instead. Some depend on
+/// more than the keys that they name. Some depend on the server: hash fields may have expired early, and equal
+/// HyperLogLogs may have different bytes. Some set a relative TTL (in replication streams before Redis 7), which would
+/// start late at the destination and get jitter there.
 const UNREPLAYABLE_COMMANDS: [&str; 17] = [
     "expire",
     "pexpire",

@@ -42,7 +42,7 @@ struct State {
     libraries: BTreeSet<u64>,
     left_out: BTreeMap<String, ReportedKeys>,
     different: BTreeMap<String, ReportedKeys>,
-    /// The number of sources, and the lag in bytes of each that is being followed.
+    /// The number of sources. `lags` has the lag in bytes of each source that is being followed.
     sources: usize,
     lags: BTreeMap<String, u64>,
 }

@@ -259,8 +259,9 @@ impl Coordinator {
         self.slots.is_urgent
     }
 
-    /// Whether no member is suspect or missing, this node is not recovering from a freeze, and slots wait only for
-    /// handoffs. Only then is it certain that no other node will need the older entries of this node's change lists.
+    /// Whether it is certain that no other node will need the older entries of this node's change lists. That requires
+    /// that no member is suspect or missing, this node is not recovering from a freeze, and slots wait only for
+    /// handoffs.
     #[must_use]
     pub fn is_stable(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
@@ -320,8 +321,9 @@ impl Coordinator {
         self.settings.policy == PartitionPolicy::Available || self.members.has_quorum()
     }
 
-    /// How many replicas each slot can have with the present members. Without a quorum it is 0, until this node starts
-    /// making replicas without one. That can start some seconds after the last change of members.
+    /// How many replicas each slot can have with the present members. Without a quorum it is 0, unless this node makes
+    /// replicas anyway. Under `PartitionPolicy::Available` it starts to do so `no_quorum_delay_ms` after the last
+    /// change of members.
     #[must_use]
     pub fn achievable_replica_count(&self) -> usize {
         if !self.members.has_quorum() && !self.is_replicating_without_quorum() {

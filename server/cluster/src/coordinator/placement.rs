@@ -223,8 +223,9 @@ impl Coordinator {
         self.view.live().any(|member| counts(&member.info) && !placement.includes_node(&member.info.identity))
     }
 
-    /// Adopts `placement` if it is newer than the current one. If its publisher is another node, also schedules a new
-    /// placement, because that node may have seen fewer members. Only the oldest member acts on this schedule.
+    /// Adopts `placement` if it is newer than the current one. If another node published it, also schedules a new
+    /// placement, because that node may have seen fewer members. Every node schedules one, but only the oldest member
+    /// publishes it.
     pub(super) fn adopt_placement_if_newer(&mut self, io: &mut Io<'_>, placement: Placement) {
         let now_ms = io.now_ms;
         if self.placement.as_ref().is_none_or(|mine| placement.rank() > mine.rank()) {

@@ -7,8 +7,9 @@ use crate::{storage::EpochStartData, table::SlotTable};
 
 /// The slot table and the placement side by side, for walks over all slots.
 ///
-/// Both name nodes by indexes into lists of their own. These lists are matched once; after that a walk compares small
-/// numbers and costs a few nanoseconds per slot. Here, nodes are indexes into [`PlacementDiff::nodes`].
+/// The table and the placement each number the nodes in their own way. This type maps both to indexes into
+/// [`PlacementDiff::nodes`] once, and its methods use those indexes. A walk then compares small numbers, and costs a
+/// few nanoseconds per slot.
 #[derive(Debug)]
 pub struct PlacementDiff<'a> {
     table: &'a SlotTable,

@@ -177,9 +177,9 @@ impl Coordinator {
         (self.settings.handoffs_max / owners).max(HANDOFFS_PER_TICK_MIN)
     }
 
-    /// Pauses handoffs to the slot's former owner if this node's placement assigns the slot to it. The former owner
-    /// gave the slot away because it is leaving, or follows a later placement that this node does not know yet. Without
-    /// the pause, this node would hand the slot back at once.
+    /// Keeps this node from handing a slot straight back: pauses handoffs to the former owner if this node's placement
+    /// still assigns the slot to that node. This happens if the former owner is leaving, or follows a later placement
+    /// that this node does not know yet.
     pub(super) fn pause_handoffs_to_former_owner(&mut self, now_ms: u64, row: &Row) {
         let planned = self.placement.as_ref().and_then(|placement| placement.owner(row.slot));
         if let Some(former_owner) = planned.filter(|planned| row.replicas.first() == Some(planned)) {
@@ -251,8 +251,8 @@ impl Coordinator {
         if !missing.is_empty() {
             return self.start_replicas(io, &row, missing);
         }
-        // Do not drop replicas if the placement wants too few. Its publisher may have been cut off from the other
-        // members.
+        // Keep the replicas if the placement plans fewer than the present members allow. The node that published it may
+        // have been cut off, and seen too few members.
         let filling = self.slots.get(row.slot).copy_targets().len();
         let is_enough = wanted.len() >= (row.replicas.len() + filling).min(self.achievable_replica_count());
         if is_enough && (row.replicas != wanted || filling > 0) {

@@ -133,8 +133,8 @@ impl Coordinator {
         outputs.into_iter().for_each(|output| self.execute_output(io, &row, output));
     }
 
-    /// Passes all `Order`s among `outputs` to the storage in one call. With separate calls, a read could run after the
-    /// slot has resumed serving, but before the deletions of a rival owner are merged.
+    /// Passes all `Order`s among `outputs` to the storage in one call. Suppose one order resumes serving, and the next
+    /// deletes keys that a rival owner has changed. With separate calls, a read between them could return a stale key.
     fn execute_orders(io: &mut Io<'_>, slot: u16, outputs: &[Output]) {
         let as_order = |output: &Output| if let Output::Order(order) = output { Some(order.clone()) } else { None };
         let orders = Vec::from_iter(outputs.iter().filter_map(as_order));
@@ -207,8 +207,8 @@ impl Coordinator {
         }
     }
 
-    /// Runs the timers that are due. Also checks a few slots in round-robin order, because their data may have fallen
-    /// behind without a new row.
+    /// Runs the timers that are due. Also checks a few of the other nodes' slots in round-robin order: this node's copy
+    /// of a slot may have fallen behind although the slot's row has not changed.
     pub(super) fn tick_slots(&mut self, io: &mut Io<'_>) {
         while let Some(timer) = self.slots.timers.first_entry().filter(|timer| timer.key().0 <= io.now_ms) {
             let ((_, slot), ms) = timer.remove_entry();

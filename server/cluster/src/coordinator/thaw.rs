@@ -82,8 +82,8 @@ impl Coordinator {
             return;
         }
         let waited_ms = thaw.began_ms.map_or(WITNESS_TIMEOUT_MS, |began_ms| io.now_ms - began_ms);
-        // Send nothing if the wait has just been restarted. It is restarted again and again while the cluster thread is
-        // still frozen.
+        // Send nothing if the wait began just now. While the cluster thread's heartbeat is overdue, each call restarts
+        // the recovery, and would send all fences again.
         if waited_ms == 0 {
             return;
         }

@@ -61,8 +61,8 @@ impl RefusedConnectionReports {
     }
 
     /// Whether `of` is dead: it has refused connections from two members. If no other member can check, a refusal to
-    /// this node (`me`) is enough. `live` lists the other live members. A member of `live` is ignored if it has refused
-    /// a connection from `me`, too.
+    /// this node (`me`) is enough. `live` lists the other live members. One that has itself refused a connection from
+    /// `me` is probably dead too, so it is not counted.
     fn is_death_confirmed(&self, of: Identity, me: Identity, live: impl Iterator<Item = Identity>) -> bool {
         let (mut witnesses, mut findings) = (1, usize::from(self.has_report(of, me)));
         for by in live.filter(|by| !self.has_report(*by, me)) {

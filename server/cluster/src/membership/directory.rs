@@ -57,8 +57,8 @@ impl Invalidates for GossipItemKey {
     }
 }
 
-/// The members' infos and failure reports, which foca, the SWIM library, does not track. Foca's callbacks add what they
-/// receive. All users run on one thread, so the lock is never contended.
+/// The members' infos and failure reports, which foca, the SWIM library, does not track. Foca's callbacks store the
+/// ones that arrive by gossip here. Only one thread takes the lock, so it is never contended.
 #[derive(Clone, Debug)]
 pub(super) struct Directory(Arc<Mutex<DirectoryState>>);
 
@@ -247,8 +247,8 @@ impl MemberStates {
     /// Forgets the members that have been dead for long enough, and returns their ids. Keeps members for which
     /// `must_keep` returns true.
     ///
-    /// A dead member is forgotten at once if the node that replaced it has left. Otherwise it would count towards the
-    /// quorum size again as soon as that node is forgotten.
+    /// Suppose B has replaced the dead member A, and has then left. A is then forgotten at once. Otherwise A would
+    /// count towards the quorum size again as soon as B is forgotten.
     pub(super) fn forget_long_dead(
         &mut self,
         infos: &BTreeMap<NodeId, MemberInfo>,

@@ -343,10 +343,10 @@ impl Membership {
         }
     }
 
-    /// Resumes gossip after this node's gossip id has changed. Applies an empty member list, because foca would
-    /// otherwise probe no member until a message arrives. Then sends announcements: foca accepts no other message that is
-    /// addressed to the receiver's old id. Without announcements, two members that rejoin at the same time would take
-    /// each other for dead.
+    /// Resumes gossip after this node's gossip id has changed. Applying an empty member list makes foca probe members
+    /// again, without waiting for a message. The announcements are for a member whose id has changed at the same time:
+    /// this node knows only its old id, and foca accepts nothing but announcements under an old id. Without them the
+    /// two nodes would take each other for dead.
     fn rejoin_after_id_change(&mut self, changed: Result<(), foca::Error>) {
         let connected = changed.and_then(|()| self.foca.apply_many(std::iter::empty(), false, &mut self.runtime));
         if let Err(error) = connected {
@@ -402,7 +402,7 @@ impl Membership {
         let staying: Vec<NodeId> = if view.has_quorum() { Vec::new() } else { missing.collect() };
         if self.me.is_leaving {
             // Try to connect to the dead members, to learn whether their processes have ended. The last node to leave
-            // saves its keys only if these processes have ended.
+            // saves its keys only in that case: a member that is merely cut off may still be serving.
             let missing = view.standings().filter(|(_, standing)| *standing == Standing::Missing);
             self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
         }
@@ -431,7 +431,8 @@ impl Membership {
     }
 
     /// Announces this node to some members while it is alone or has no quorum, so that it finds them after a partition.
-    /// Foca does not do that while it knows no live member, nor after `forget-after`.
+    /// Foca's own announcements to dead members are not enough: they stop when foca knows no live member, and after
+    /// `forget-after`.
     fn announce_if_isolated(&mut self) {
         let now_ms = self.runtime.now_ms;
         if now_ms < self.announce_due_ms || self.view.has_quorum() && self.states.live().next().is_some() {

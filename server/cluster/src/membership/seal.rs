@@ -109,7 +109,8 @@ pub enum SealError {
 
 /// Encrypts and decrypts the datagrams of one member.
 pub struct Sealer {
-    /// Each key has one cipher for each secret. The very first cipher encrypts; all of them decrypt.
+    /// Each datagram key with its ciphers, one for each of `secrets`. The first cipher of the first key encrypts. All
+    /// ciphers decrypt.
     keys: Vec<(DatagramKey, Vec<XChaCha20Poly1305>)>,
     secrets: Vec<ClusterKey>,
     me: NodeId,

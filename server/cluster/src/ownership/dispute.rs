@@ -108,8 +108,8 @@ impl Step<'_> {
         }
     }
 
-    /// Serves the slot again in a new epoch, which overrides any decision of the rival owner. If the data may be
-    /// outdated after a freeze, drops the replicas and all keys except those of a whole database.
+    /// Serves the slot again in a new epoch, with a row that outranks `rival`. If the data may be outdated after a
+    /// freeze, drops the replicas and all keys except those of a whole database.
     pub(super) fn resume_in_new_epoch(&mut self, rival: &Row) {
         let provisional = self.row.claim.max(rival.claim).next_provisional().provisional;
         let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
@@ -125,8 +125,8 @@ impl Step<'_> {
         }
     }
 
-    /// Gives the slot up to the rival, and broadcasts the rival's row. Other nodes accept that row only from this node:
-    /// see [`Step::is_contested`].
+    /// Gives the slot up to the rival, and broadcasts the rival's row. The broadcast is needed: nodes that see this
+    /// node alive accept an unconfirmed takeover only from this node. See [`Step::is_contested`].
     fn concede_to_rival(&mut self, rival: Row) {
         self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
         *self.row = rival;
@@ -159,9 +159,9 @@ impl Step<'_> {
         }
     }
 
-    /// Handles the node `from`, which returns with data. Deletes the local keys that its changes made stale. `from`
-    /// then catches up as a learner, or must discard its data. Exception: if `row` names `from` as owner, and `from`
-    /// has the higher `dispute_rank`, this node yields the slot instead.
+    /// Handles the node `from`, which returns with data, its `row` and its change list `theirs`. Deletes the local keys
+    /// that its changes made stale. `from` then catches up as a learner, or must discard its data. Exception: if `from`
+    /// claims the slot too, and has the higher `dispute_rank`, this node parks the slot and asks to become the learner.
     pub(super) fn admit_returning_node(
         &mut self,
         from: Identity,

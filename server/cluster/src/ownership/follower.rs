@@ -16,9 +16,9 @@ use crate::{
 };
 
 impl Step<'_> {
-    /// Whether `row` is an unconfirmed takeover of a slot whose owner this node still sees alive. The claimant may just
-    /// have been cut off. This node then keeps following the old owner, until that owner concedes by sending `row`
-    /// itself.
+    /// Whether `row` is an unconfirmed takeover of a slot whose owner this node still sees alive. The node that took
+    /// over may have been cut off, and only believed the owner dead. So this node keeps following the old owner, until
+    /// that owner concedes by sending `row` itself.
     pub(super) fn is_contested(&self, row: &Row) -> bool {
         let known = &*self.row;
         let may_be_handoff = row.claim == known.claim && epoch_counter(row.epoch) > epoch_counter(known.epoch);
@@ -26,8 +26,9 @@ impl Step<'_> {
         is_claim && row.owner != known.owner && known.owner != self.context.me && self.context.is_alive(&known.owner)
     }
 
-    /// If `row` is another node's unconfirmed claim that starts the slot empty, but this node still has data, this node
-    /// should take over instead. Returns which data it then keeps, or `None` to accept `row`.
+    /// Keeps a slot from starting empty while this node still has its keys. If `row` is such an empty start, and no
+    /// quorum has confirmed it, this node should take over instead. Returns which data this node then keeps, or `None`
+    /// to accept `row`.
     pub(super) fn takeover_instead_of_empty_claim(&self, row: &Row) -> Option<EpochStartData> {
         let (known, me) = (self.row.claim, self.context.me);
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
@@ -113,8 +114,9 @@ impl Step<'_> {
         data != Data::Nothing && self.row.has_holder(node)
     }
 
-    /// The live nodes to ask before a failover. With usable data, this node asks the others in the slot's row. Without
-    /// it, the planned owner asks all members before it starts the slot empty, and other nodes ask nobody.
+    /// The live nodes to ask before a failover. If this node has usable data, it asks the other holders in the row. If
+    /// it has none but is the planned owner, it asks all members before it starts the slot empty. Otherwise it asks
+    /// nobody.
     fn nodes_to_ask(&self) -> Vec<Identity> {
         let is_candidate = self.data.is_some_and(|data| self.is_failover_candidate(&self.context.me, data));
         let is_asked =
@@ -171,8 +173,8 @@ impl Step<'_> {
         })
     }
 
-    /// Takes the slot over. The claim is provisional even with a quorum: a node that is being cut off loses the members
-    /// one by one, so its quorum may be out of date.
+    /// Takes the slot over. The claim is provisional even if this node sees a quorum. This node may just have been cut
+    /// off: it then declares the members dead one by one, and may see the owner dead while the rest still seem alive.
     pub(super) fn fail_over(&mut self, replicas: Vec<Identity>, start: EpochStartData) {
         let (me, before) = (self.context.me, &*self.row);
         let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start == EpochStartData::Failover;

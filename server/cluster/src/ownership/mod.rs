@@ -132,9 +132,9 @@ pub struct Report {
     pub is_orphan: bool,
     /// The row's learners (nodes with data that is not in sync) that the sender considers alive.
     pub live_learners: Vec<Identity>,
-    /// The keys that the sender has changed lately. Set in two cases. If the sender's data differs from the owner's,
-    /// the list asks the owner to bring that data up to date. If an earlier owner got this list, the list is sent
-    /// again, because that owner may have died before it replicated the changes.
+    /// The sender's change list, in two cases. A sender whose data differs from the owner's sends it to be brought up
+    /// to date. A sender that gave the list to an earlier owner sends it again, because that owner may have died before
+    /// it replicated the changes.
     pub changes: Option<Arc<ChangeList>>,
 }
 
@@ -145,8 +145,9 @@ pub enum Message {
     Ask(Report),
     /// The reply to [`Message::Ask`].
     Answer(Report),
-    /// The row's owner tells the receiver to discard its data. A position confirms that the owner has merged the
-    /// receiver's change list up to there. The receiver then discards its data only if it is still at that position.
+    /// The row's owner tells the receiver to discard its data. If a position is given, the owner has merged the
+    /// receiver's change list up to there. A receiver that is no longer at that position keeps its data, because it may
+    /// have changes that the owner has not seen.
     Dismiss(Row, Option<SlotPosition>),
 }
 
@@ -194,7 +195,7 @@ pub enum Input {
 }
 
 /// An action for the caller of `step`. The caller must execute all storage orders first, and let no client command run
-/// between them.
+/// between them. Otherwise a read could return a key that a later order deletes as stale.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Pass an order to the storage.
@@ -224,8 +225,8 @@ pub struct Slot {
     /// Whether the slot was waiting for another node when this node froze. If so, `Event::Admitted` may be from before
     /// the freeze, and does not show that the data is current.
     was_waiting_at_freeze: bool,
-    /// Whether this replica has seen, after a freeze, another node's claim that outranks its owner's. Its data may be
-    /// stale.
+    /// Whether this replica, after a freeze, has ignored a higher-ranked row because it still sees its owner alive
+    /// (`is_contested`). That row's owner may have executed writes, so this replica's data may be stale.
     has_seen_rival: bool,
     sent_changes: Option<Box<SentChangeList>>,
 }
@@ -235,7 +236,7 @@ enum Role {
     /// The row's owner is alive.
     #[default]
     Follower,
-    /// The row's owner is not alive. Lists the nodes that agree, each with the state of its data.
+    /// The row's owner is not alive. Lists the nodes that also consider it dead, each with the state of its data.
     Orphan(Vec<(Identity, HeldData)>),
     Owner(Box<OwnerState>),
 }
@@ -286,7 +287,7 @@ impl Slot {
         )
     }
 
-    /// Whether this node owns the slot, and has yielded to a rival owner.
+    /// Whether this node owns the slot, but has parked it until a dispute with a rival owner is settled.
     #[must_use]
     pub fn is_disputed(&self) -> bool {
         self.owner_state().is_some_and(|owner| owner.rival().is_some())
@@ -477,8 +478,8 @@ impl Step<'_> {
                 self.adopt_row(row);
             }
         } else if supersedes(&row, self.row) && row.owner == self.context.me && row.version == 0 {
-            // Decline this handoff: the sender is leaving, and its claim conflicts with a live owner's. Only the sender
-            // can settle that dispute.
+            // Decline this handoff. The sender took the slot over from an owner that this node still sees alive, and
+            // now passes it on in order to leave. Only the sender can settle the dispute with that owner.
             self.adopt_row(row.with_owner_resigned());
             self.out.push(Output::Broadcast);
         } else if supersedes(&row, self.row) {

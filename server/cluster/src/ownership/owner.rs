@@ -24,8 +24,8 @@ pub(super) struct OwnerState {
     pub(super) filling: Vec<Identity>,
     /// The members' votes on this node's claim (`true`: agrees). Cleared when the members change or a replica is lost.
     answers: Vec<(Identity, bool)>,
-    /// Whether a quorum has agreed to a claim that still stays provisional. Such a claim lets a node that returns with
-    /// data win the slot back.
+    /// Whether a quorum has agreed to the claim, but the claim was left provisional so that a missing member can win
+    /// the slot back with its data. See `stays_provisional`.
     pub(super) is_confirmed: bool,
     /// Whether this node has taken the slot over, and the members have not agreed yet.
     is_claimant: bool,
@@ -37,8 +37,9 @@ pub(super) struct OwnerState {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum ParkReason {
-    /// The slot is parked until the replicas in `behind` have applied all effects. Then `to` becomes the owner. If
-    /// `theirs` is set, `to` is instead a returning node with that change list, which then starts to catch up.
+    /// The slot is parked until the replicas in `behind` have applied all effects. Without `theirs` this is a handoff
+    /// to `to`. With `theirs`, `to` has returned with that change list, and may start to catch up only when the
+    /// replicas have the deletions that the list caused.
     Transfer { to: Identity, theirs: Option<Arc<ChangeList>>, behind: Vec<Identity> },
     /// Another node claims the slot with this row. The slot is parked until the two have settled which one keeps it.
     Dispute(Row),
@@ -81,9 +82,10 @@ impl Step<'_> {
         self.out.push(Output::Broadcast);
     }
 
-    /// Tells the storage whether to ignore replicas' acknowledgements. After a failover or the loss of a replica, they
-    /// are ignored until a quorum confirms that change: a node that lacks the new writes could still win the slot.
-    /// Exception: they are not ignored if there is no quorum and the partition policy allows writes anyway.
+    /// Tells the storage whether to ignore replicas' acknowledgements. They are ignored after a failover or the loss of
+    /// a replica, until a quorum confirms that change. Until then the former owner or the lost replica could still win
+    /// the slot, and writes that it lacks would be lost although they were acknowledged. Exception: acknowledgements
+    /// count if there is no quorum and the partition policy allows writes anyway.
     fn update_whether_acks_count(&mut self) {
         let can_be_confirmed = self.context.has_quorum() || self.context.policy == PartitionPolicy::Majority;
         let is_in_doubt = can_be_confirmed && (self.owner_state_mut().is_claimant || !self.idle_learners().is_empty());
@@ -118,8 +120,8 @@ impl Step<'_> {
         self.push_storage_order(Order::Stop(node));
     }
 
-    /// Stops replicating to a node that is out of sync. A replica is demoted to a learner, which can still take over,
-    /// until a quorum agrees to remove it: this owner may be the node that is cut off.
+    /// Stops replicating to a node that is out of sync. A replica stays in the row as a learner until a quorum agrees
+    /// to remove it. This owner may be the node that is cut off, and the learner must then be able to take over.
     pub(super) fn mark_out_of_sync(&mut self, node: Identity) {
         let is_replica = self.row.replicas.contains(&node);
         if !is_replica && !self.slot.copy_targets().contains(&node) {
@@ -166,8 +168,8 @@ impl Step<'_> {
             self.push_storage_order(Order::List(to));
             let owner = self.owner_state_mut();
             owner.filling.retain(|node| *node != to);
-            // Park again: the new replica was still being filled at the first `Park`, so it would never report
-            // `CaughtUp`.
+            // Send `Park` again, so that the new replica reports `CaughtUp`, too. The first `Park` did not cover it,
+            // because the slot was still being copied to it.
             if let Some(ParkReason::Transfer { behind, .. }) = &mut owner.wait {
                 behind.push(to);
                 self.push_storage_order(Order::Park);
@@ -189,8 +191,8 @@ impl Step<'_> {
         self.out.extend(dropped.into_iter().map(|node| Output::Send(node, Message::Dismiss(self.row.clone(), None))));
     }
 
-    /// Pauses the slot's commands until the replicas have all effects. Then `to` becomes the owner. If `theirs` is set,
-    /// `to` is instead a returning node with that change list, which then starts to catch up.
+    /// Parks the slot until the replicas have all effects. Without `theirs`, the slot is then handed off to `to`. With
+    /// `theirs`, `to` has returned with that change list, and then starts to catch up.
     pub(super) fn park_for_transfer(&mut self, to: Identity, theirs: Option<Arc<ChangeList>>) {
         assert!(self.slot.is_serving() && (theirs.is_some() || self.row.replicas.contains(&to)));
         let behind = self.row.replicas.clone();
@@ -205,8 +207,8 @@ impl Step<'_> {
         }
     }
 
-    /// After a freeze, resumes, parks or flushes an own slot, depending on whether its data is known to be current.
-    /// While live members have yet to reply, parking is not needed: the whole node holds back its requests.
+    /// After a freeze, resumes, parks or flushes an own slot, depending on whether its data is known to be current. The
+    /// slot is not parked while live members have yet to reply, because all of this node's requests wait then anyway.
     fn apply_freshness_verdict(&mut self) {
         let is_parked = self.owner_state_mut().wait == Some(ParkReason::Proof);
         match self.freshness_verdict() {
@@ -302,11 +304,13 @@ impl Step<'_> {
         }
         if self.needs_confirmation() {
             let follows = (report.row.claim, report.row.epoch) == (self.row.claim, self.row.epoch) && !report.is_orphan;
-            // Count the vote as no if a former replica is alive for the sender, but dead for this node. After a
-            // partition this node may just not have rediscovered that replica yet, and confirming would drop it.
+            // Count the vote as no if the sender sees a former replica alive that this node considers dead. Just after
+            // a partition this node may not have found that replica again, and `confirm_claim` would remove it from the
+            // row.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
-            // Count the vote as no while this node recovers from a freeze, so that the sender is asked again. Former
-            // replicas' requests to rejoin are ignored meanwhile, and confirming the claim would drop those replicas.
+            // Count the vote as no while this node recovers from a freeze, so that the sender is asked again. During
+            // the recovery this node ignores former replicas that ask to rejoin, so `confirm_claim` would remove them
+            // from the row before they had a chance.
             let agrees = agrees && self.freshness_verdict() != Verdict::Wait;
             let answers = &mut self.owner_state_mut().answers;
             answers.retain(|(node, _)| *node != from);

@@ -55,8 +55,8 @@ impl Step<'_> {
         }
     }
 
-    /// Drops the kept change list once the owner has a replica that shares the changes, or once no node is left that
-    /// could serve older values.
+    /// Drops the kept change list once it need not be resent. Either the owner has a replica, so the changes survive
+    /// the owner's death, or no node is left that could serve older values.
     pub(super) fn drop_sent_changes_if_safe(&mut self) {
         let row = &*self.row;
         let is_shared = !row.replicas.is_empty();
@@ -66,8 +66,8 @@ impl Step<'_> {
         }
     }
 
-    /// Merges a change list that `from` had already sent to an earlier owner, and confirms the merge to `from`. That
-    /// node no longer has the data that the list describes, so its role does not change.
+    /// Merges a change list that `from` had already sent to an earlier owner, and confirms the merge to `from`. The
+    /// role of `from` does not change: it has only this list left, and not the keys that the list describes.
     pub(super) fn merge_resent_changes(&mut self, from: Identity, theirs: Arc<ChangeList>, mine: &ChangeList) {
         if self.slot.is_serving() && self.merge_changes(from, &theirs, mine) {
             self.out.push(Output::Send(from, Message::Dismiss(self.row.clone(), Some(theirs.at))));

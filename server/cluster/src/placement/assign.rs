@@ -212,8 +212,8 @@ impl OwnerAssigner<'_> {
     /// Gives each slot without an owner to a node: to one with a replica, otherwise to the next node with room on the
     /// ring.
     ///
-    /// Enough of these slots are reserved for nodes below 90 % of their fair share, so that those need not take slots
-    /// from live owners.
+    /// Nodes below 90 % of their fair share need more slots anyway. Enough ownerless slots are reserved for them, so
+    /// that they need not take slots from live owners later.
     fn assign_ownerless(&mut self) {
         let mut ownerless: Vec<u32> =
             self.all_slots().filter(|slot| self.draft.owners[*slot as usize] == NO_NODE).collect();
@@ -328,7 +328,8 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     let mut replicas =
         ReplicaAssigner { draft, loads, node_keys, donors_above: LoadLevel::Most, apart: Separation::Nodes };
     replicas.keep_current_replicas();
-    // Choose new partners (the few nodes that replicate an owner) only if replicas must move anyway, to avoid copying.
+    // Choose new partners (the few nodes that replicate an owner) only if some replicas must move anyway. A change of
+    // partners would otherwise copy slots needlessly.
     if replicas.must_move_replicas()
         && let Some(partners) = partners::choose(replicas.draft, &owned)
     {
@@ -448,8 +449,8 @@ impl ReplicaAssigner<'_> {
         }
         let mut excluded = Vec::new();
         self.apart = Separation::Zones;
-        // Visit the slots in a scattered order; an odd stride reaches each slot once. So the owners take turns, and
-        // none fills up a replica node that other owners need too.
+        // Visit the slots in a scattered order, so that the owners take turns. Otherwise one owner could fill up a
+        // partner that other owners need too. The stride (6007) is odd, so it reaches every slot.
         let mixed =
             |at: u32| (at / u32::from(SLOTS)) + (at * 6007 % u32::from(SLOTS)) * self.draft.replica_count as u32;
         let order: Vec<u32> = items.map(mixed).collect();

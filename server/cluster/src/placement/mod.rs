@@ -215,12 +215,13 @@ fn present_holders(nodes: &[Identity], current: &Holders) -> (Vec<Vec<u16>>, Vec
     (held, has_owner)
 }
 
-/// Swaps the planned nodes of similar slots, so that neighbours get the same nodes. Long ranges of slots with the same
+/// Swaps the planned nodes among slots, so that adjacent slots get the same nodes. Long ranges of slots with the same
 /// holders keep the slot table, the reply to `CLUSTER SLOTS` and the clients' caches small, because each of these has
 /// one entry per range.
 ///
-/// Slots are similar if they have the same `kind`: the same present holders, and the same nodes that are planned
-/// already. So a swap changes neither how much each node gets, nor how much data has to move.
+/// `gets` returns the planned nodes to swap. Only slots of the same `kind` swap: they have the same present holders
+/// and, when replicas are swapped, the same planned owner. So a swap changes neither how many slots each node gets, nor
+/// how much data has to move.
 fn group_into_ranges<K: Ord, V: Ord + Copy>(kind: impl Fn(u16) -> K, gets: impl Fn(u16) -> V) -> Vec<V> {
     let mut kinds: BTreeMap<K, BTreeMap<V, u32>> = BTreeMap::new();
     for slot in 0..SLOTS {

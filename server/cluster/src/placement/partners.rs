@@ -19,8 +19,8 @@ use super::{
     shares::{LoadLevel, Loads},
 };
 
-/// The least number of nodes (partners) over which an owner spreads its replicas. With four, the owner's death raises
-/// each one's load by a quarter until the slots are rebalanced.
+/// The least number of nodes (partners) over which an owner spreads its replicas. If an owner with four partners dies,
+/// each partner takes over a quarter of its slots, until the slots are rebalanced.
 const PARTNERS_MIN: usize = 4;
 /// An owner replaces one of its partners with another node if the partner is above `OVERLOADED_PERCENT` of its fair
 /// share, or if the other node is below `UNDERLOADED_PERCENT`.
@@ -54,8 +54,8 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<ReplicaPartners
     for (owner, &wanted) in (0..).zip(&wanted) {
         choice.add_missing_partners(owner, wanted);
     }
-    // The loop would end by itself, because each move unloads the fuller of two nodes. The bound only limits the run
-    // time.
+    // The loop would end by itself, because each replacement moves load from a fuller node to an emptier one. The bound
+    // only limits the run time.
     (0..count * least).all(|_| choice.replace_one_partner());
     Some(choice.all)
 }

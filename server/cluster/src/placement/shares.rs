@@ -83,7 +83,7 @@ impl Loads {
     }
 
     /// Makes each overloaded node shed slots down to its fair share, not just to the usual 110 %. Otherwise it would
-    /// run out of memory long before the other nodes, and make them evict.
+    /// run out of memory long before the other nodes, and the owners that it replicates would have to evict keys.
     pub(super) fn cap_overloaded_at_fair_share(&mut self) {
         for (load, ShareThresholds(levels)) in self.load.iter().zip(&mut self.share) {
             if *load > levels[LoadLevel::Most as usize] {

@@ -79,7 +79,8 @@ pub enum FreshnessEvidence<'a> {
         context: &'a Context<'a>,
         /// The newest slot table row that this node knows for the slot.
         row: &'a Row,
-        /// Whether the node is the row's owner and knows no rival, or is its replica and has all keys.
+        /// For the row's owner: whether it knows no other node that claims the slot. For a replica: whether it has all
+        /// keys, and has seen no claim that outranks its owner's.
         is_in_sync: bool,
         /// Whether the node has compared its changes with those of a live owner since the freeze.
         is_admitted: bool,
@@ -157,9 +158,9 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
-            // A failover needs no quorum: it involves only the slot's holders (the nodes in its row). So a holder that
-            // has not replied may have taken the slot over. A quorum of replies rules that out only if it includes a
-            // holder, or if all other holders have ended.
+            // Check that enough members have replied to rule out a failover during the freeze. A failover needs no
+            // quorum, so only the slot's holders (the nodes in its row) may know of it. A quorum of replies is
+            // therefore enough only if it includes a holder, or if all other holders have ended.
             let holders = || row.holders().filter(|node| known_before.contains(node));
             let has_ended = |node| !matches!((context.standing)(node), Standing::Alive | Standing::Missing);
             let does_quorum_know = has_quorum && (holders().any(has_answered) || holders().all(has_ended));

@@ -117,7 +117,8 @@ impl RowBatch {
 /// to one range: 256 of the 16384 rows.
 pub(crate) const DIGEST_RANGE_COUNT: usize = 64;
 
-/// For each range, the XOR of its rows' hashes. So a changed row costs two hashes, however large the range is.
+/// For each range, the XOR of its rows' hashes. To update a digest, it is enough to hash the old and the new row,
+/// however large the range is.
 #[derive(Clone, Debug)]
 pub(super) struct Digests([u64; DIGEST_RANGE_COUNT]);
 

@@ -21,8 +21,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 use self::exchange::{DIGEST_RANGE_COUNT, Digests, RowBatch};
 use crate::interned::Interned;
 
-/// The largest number of nodes in a row. While a slot moves, the row names the planned replicas and those that they
-/// will replace.
+/// The largest number of nodes in a row. While a slot moves to other nodes, its row needs room for both the new
+/// replicas and the old ones.
 pub(crate) const HOLDERS_MAX: usize = 8;
 
 /// The strength of a claim to a slot. The greater claim wins. The fields are compared in their order.
@@ -32,7 +32,8 @@ pub struct Claim {
     pub firm: u64,
     /// The number of failovers and disputes since a quorum last confirmed an owner. 0: the claim is firm.
     pub provisional: u32,
-    /// Whether an owner has taken the slot without its keys since a quorum last confirmed a claim.
+    /// Whether the slot has started empty under some owner, since a quorum last confirmed a claim. A node that still
+    /// has the slot's keys may then win the slot back.
     pub is_empty: bool,
 }
 
@@ -79,8 +80,9 @@ impl Row {
     }
 
     /// Returns a new epoch that is later than the row's epoch and than `after`. The high 32 bits are a counter. The low
-    /// 32 bits are a hash of `maker` and this row. A node replaces a given row only once, so no epoch is used twice:
-    /// neither by nodes that are cut off from each other, nor by a node that claims the slot from the same owner again.
+    /// 32 bits are a hash of `maker` and this row, so that no epoch is used twice. Two nodes that are cut off from each
+    /// other differ in `maker`. A node that claims the slot from the same owner again starts from another row, because
+    /// a node replaces a given row only once.
     #[must_use]
     pub(crate) fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
         let mut hash = Xxh3Default::new();

@@ -146,9 +146,10 @@ impl Executor<'_, '_> {
         true
     }
 
-    /// Appends a no-op effect to each slot that the last writes left unchanged, so that
-    /// [`Executor::hold_reply_for_acks`] has something to wait for. Such writes must wait, too: a DEL may find nothing
-    /// only because of a write that no replica has yet, or because this node has lost the slot without knowing it.
+    /// Makes writes that changed nothing wait for the replicas, too. Appends a no-op effect to each unchanged slot, so
+    /// that [`Executor::hold_reply_for_acks`] has something to wait for. Suppose a DEL finds no key because of an
+    /// earlier DEL that no replica has yet: a failover would bring the key back. A DEL may also find no key because
+    /// this node has lost the slot without knowing it.
     #[cold]
     pub(super) fn append_noop_effects<'a>(
         &mut self,

@@ -133,8 +133,8 @@ pub struct Batch {
     requests: Vec<ParsedRequest>,
     /// The keys of requests with several keys.
     keys: Vec<HashedKey>,
-    /// A long argument of the first request, received outside the input buffer. The buffer has an empty string in its
-    /// place.
+    /// A long argument of the first request, which was received into a buffer of its own. The input buffer has an empty
+    /// string in its place.
     pub long: Option<LongArg>,
     /// The offset in the input buffer from which all requests are read commands. `None`: not determined yet.
     trailing_reads_offset: Option<usize>,
@@ -622,8 +622,9 @@ impl Runner {
     }
 }
 
-/// Reduces the replies of a forwarded transaction, which begin at `from`, to that of EXEC. A transaction that was
-/// delayed before its EXEC gets no reply, so the entry node sends it again. `batch_end` is `None` after a panic.
+/// Keeps only EXEC's reply among the replies of a forwarded transaction, which begin at `from` in `out`. If the batch
+/// stopped to wait before EXEC, keeps no reply, so the entry node sends the transaction again. `batch_end` is `None`
+/// after a panic.
 fn keep_only_exec_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, usize)>, batch_end: Option<&BatchEnd>) {
     if let None | Some(BatchEnd::Before(_)) = batch_end {
         out.truncate(from);
@@ -682,7 +683,7 @@ impl BatchMode<'_> {
         }
     }
 
-    /// The length of replies at which the batch stops. A forwarded transaction cannot stop halfway.
+    /// The length of replies at which the batch stops. A forwarded transaction has no limit: it cannot stop halfway.
     #[inline]
     pub(crate) fn flush_threshold_bytes(&self) -> usize {
         match self {

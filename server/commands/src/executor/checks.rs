@@ -137,7 +137,8 @@ impl Executor<'_, '_> {
             return Err(CommandError::OutOfMemory);
         }
         if let Some(db) = selected_db(spec, args) {
-            // The later commands are checked and locked for this database, so the SELECT must not fail at EXEC.
+            // Check the SELECT now, because it must not fail at EXEC. The commands after it are checked, and their
+            // shards are locked, as if it had succeeded.
             connection::check_may_select(self.node, session, db)?;
         }
         let db = self.node.store.database(session.db_for_next_command());

@@ -795,10 +795,12 @@ fn reset_caching_and_deliver_pushes(
     }
 }
 
-/// Writes the push messages that precede a command's reply. A tracking client gets all of them, even those for keys
-/// evicted for this command, because it takes a reply as proof that no earlier invalidation is missing. Other clients
-/// get only as many as one `take` moves. That saves memory: subscribers share one copy of a message while it is in
-/// their mailboxes, but each `out` needs its own.
+/// Writes the push messages that precede a command's reply.
+///
+/// A tracking client gets all of them, even invalidations of keys that were evicted for this command. It assumes that
+/// no earlier invalidation is still to come once it has the reply. Other clients get only as many as one
+/// `Mailbox::take` moves, to save memory: the mailboxes of all subscribers share one copy of a message, but each `out`
+/// needs its own.
 #[cold]
 fn write_earlier_messages(session: &Session, out: &mut Vec<u8>) {
     let mailbox = &session.client.mailbox;

@@ -7,7 +7,8 @@
 
 use rondache_request::args::Args;
 
-/// Redis's rule for HTTP: the method POST, or the header `Host:`, which every request has.
+/// Detects HTTP as Redis does: a line starts with the method POST, or with the header `Host:`, which every HTTP request
+/// has.
 pub(super) fn is_http_command(args: &Args<'_>) -> bool {
     args.is(0, "post") || args.is(0, "host:")
 }

@@ -26,8 +26,8 @@ pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
 pub enum ExecutionTarget {
     /// On this node.
     Here,
-    /// At the owner of this slot. That may be this node, if the request must not overtake an earlier one that still
-    /// waits.
+    /// At the owner of this slot. The owner may be this node: a local request takes this route if an earlier request
+    /// for the slot still waits, so that it does not overtake that request.
     Owner(u16),
     /// At the owner of this slot, as a transaction.
     Unit(u16),

@@ -67,8 +67,8 @@ impl Executor<'_, '_> {
             has_own_part |= own == Slots::None && must_run_on_entry_node(queued.command.spec);
         }
         if has_own_part && slots != Slots::None && !self.conditions.caller.is_node() {
-            // Commands that must run on the entry node form a separate part, so treat the transaction as spanning
-            // several slots.
+            // Some commands must run on the entry node, and the others at their slot's owner. So the transaction has to
+            // be split, like one that spans several slots.
             slots = Slots::Many;
         }
         let place = self.route_transaction_slots(slots, watched)?;
@@ -125,7 +125,8 @@ impl Executor<'_, '_> {
         let mut commands = Vec::with_capacity(transaction.len());
         commands.extend(resolve_queued_commands(transaction, self.node.store.database(session.db)));
         let has = |flag| commands.iter().any(|queued| queued.has_flags(flag));
-        // A script cannot evict while it holds shards, so room is made for it here.
+        // Evict now for scripts, too: a script cannot evict while it holds shards. Only `DENYOOM` commands fail here if
+        // there is no room.
         if (has(Flags::DENYOOM) || has(Flags::RUNS_COMMANDS)) && !self.make_room() && has(Flags::DENYOOM) {
             return Err(CommandError::coded(
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
@@ -166,8 +167,8 @@ impl Executor<'_, '_> {
                 self.read_as_replica();
             }
         }
-        // Abort if a watched key has changed or expired, or was watched at the slot's former owner, which misses later
-        // changes.
+        // Abort if a watched key has changed or expired. Also abort if the WATCH was set at the slot's former owner,
+        // because that node does not see the key's later changes.
         let is_stale = session.remote.watched != Slots::None
             || session
                 .watch

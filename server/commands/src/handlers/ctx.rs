@@ -84,9 +84,9 @@ pub struct BlockSpec {
     /// Whether the command also runs again when one of its keys is deleted or gets another type. XREADGROUP, for
     /// example, then returns an error.
     pub(crate) wakes_on_delete: bool,
-    /// The arguments with which the command runs again, if they differ from the present ones. The command may later
-    /// wait at another node. So an argument whose meaning depends on the time of the first execution, such as XREAD's
-    /// `$`, must be replaced by its value.
+    /// The arguments with which the command runs again, if they differ from the present ones. For example, XREAD's `$`
+    /// must be replaced by the id that it stood for at the first execution. That id must be in the arguments, because
+    /// the command may later wait at another node.
     pub(crate) resolved: Option<OwnedArgs>,
     /// Set if the command waits while another client loads its key from the origin. The wait ends early if the waiting
     /// client sends anything more.

@@ -27,8 +27,8 @@ impl Ctx<'_, '_> {
         if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
     }
 
-    /// The deadline for EXPIRE. If a shield rule covers the key, the first TTL of a string or a hash gets jitter,
-    /// unless the key is a lock.
+    /// The deadline for EXPIRE. It gets jitter only if the key looks like a cached value: a shield rule covers it, it
+    /// is a string or a hash without a TTL so far, and it is not flagged as a possible lock (`Marks::NEVER_DUE`).
     pub(super) fn deadline_ms_for_expire_command(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
         let is_cached = self.settings.shield.matching_rule(key.bytes).is_some()
             && self.ks.peek(key).is_some_and(|entry| {

@@ -24,7 +24,8 @@ static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
 
 /// Whether a command must wait for the replies to the client's earlier remote requests. PUBLISH waits, so that
 /// subscribers can read the earlier writes. A login, RESET or WATCH waits, because it changes the session's user or
-/// watched keys. An earlier request must still see the old ones if its slot moves here and it runs on this node.
+/// watched keys. If an earlier request's slot moves to this node, the request runs here after all, and must still see
+/// the old user and watched keys.
 fn is_barrier(spec: &CommandSpec) -> bool {
     use ConnectionEffect::{LogsIn, Resets, Watches};
     spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE) || matches!(spec.connection, LogsIn | Resets | Watches)

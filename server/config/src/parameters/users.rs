@@ -55,8 +55,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "Where the audit log is written: one JSON line for each login, denied command, command for operators, change of a \
          user or a setting, and member that joins or leaves. Empty: nowhere.",
     )
-    // Not changeable at run time. Otherwise a client could hide what it does, or append text of its choice to any file
-    // of the node's user.
+    // Not changeable at run time. Otherwise a client could turn the log off to hide what it does. It could also point
+    // the log at any file that the process may write, and so append text of its choice to that file.
     .startup_only(),
     Parameter::number(
         "audit-log-keys",

@@ -23,8 +23,8 @@ use crate::memory::SHRINK_SIMULATION_BYTES_MIN;
 const PREDICTION_READS_MIN: u64 = 10_000;
 /// The minimum number of sampled keys for a prediction, once the cache evicts.
 const SAMPLED_KEYS_MIN: u64 = 24;
-/// The cap on the calibration factor, which is the ratio of real to sampled misses. A higher ratio comes from a hot key
-/// that always misses, at any cache size.
+/// A predicted change in misses is scaled by the ratio of real to simulated misses at the current size. This caps that
+/// ratio. A higher ratio comes from a hot key that always misses, at any cache size.
 const CALIBRATION_FACTOR_MAX: f64 = 1.33;
 /// No prediction is made if the simulated misses exceed the real ones by more than `reads / MODEL_ERROR_DIVISOR`. The
 /// simulation is then a poor model of the cache, as for Redis's sampled LRU when keys are read in a loop.
@@ -336,8 +336,8 @@ impl Advice {
         let has_spare_room = self.evicted_keys == 0 && self.used_bytes / 4 < self.memory_bytes / 5;
         let change = |size: ScenarioSize| calibration * (simulated(size) - now);
         let scenario = |size: ScenarioSize| {
-            // Take the largest change among the sizes from the current one to `size`, so that sampling noise cannot
-            // make a larger cache look worse than a smaller one.
+            // Sampling noise must not make a larger cache look worse than a smaller one. So a larger cache gets the
+            // best result of all sizes from the current one to `size`, and a smaller cache gets the worst.
             let is_between =
                 |other: &ScenarioSize| (capacity(*other) - 1.0) * (capacity(size) - capacity(*other)) > 0.0;
             let nearer = sizes.clone().filter(is_between).chain([size]).map(change);

@@ -126,8 +126,8 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Recom
         );
         all.push(recommendation(Severity::Ok, text, None));
     }
-    // The sample may miss a few large keys that fill the cache. So advise shrinking only if all data would still fit,
-    // or if the cache already evicts among all keys.
+    // A few large keys may fill the cache without being in the sample, so the prediction can be wrong. Advise shrinking
+    // only if all data would still fit, or if the cache already evicts and may evict any key.
     let is_safe = advice.used_bytes < advice.memory_bytes / 5 * 2 || advice.evicts_all && advice.evicted_keys > 0;
     let harmless = |size| {
         advice

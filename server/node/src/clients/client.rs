@@ -61,8 +61,9 @@ pub struct Client {
     pub(crate) is_plain: AtomicBool,
     /// Whether earlier requests of the client still wait for their replies, for example from other nodes.
     pub awaits_replies: AtomicBool,
-    /// Changes to the client's MULTI state (ended, opened, failed) from requests that were answered while a script
-    /// blocked its worker. `net/standin.rs` defines the bits, and applies them to the session afterwards.
+    /// While a script blocks the client's worker, `net/standin.rs` replies to the client without access to its session.
+    /// These bits record whether that has ended, opened or failed the client's transaction (MULTI). That module defines
+    /// the bits, and applies them to the session afterwards.
     pub missed_multi_bits: AtomicU8,
     /// Whether the client has any subscriptions.
     pub(crate) is_subscribed: AtomicBool,
@@ -284,8 +285,8 @@ impl Client {
         }
     }
 
-    /// Keeps `guard` until the client's command is no longer blocked at another node. Dropping the guard's last clone
-    /// cancels its token, so another task can wait for the unblocking.
+    /// Keeps a clone of `guard` until the client's command is no longer blocked at another node. The guard's token is
+    /// cancelled when the last clone is dropped. So a task can wait on the token until several clients are unblocked.
     pub fn hold_during_remote_wait(&self, guard: &Arc<DropGuard>) {
         let mut held = self.wait_guard.lock();
         if self.remote_wait.load(Ordering::Acquire) != RemoteWait::None as u8 {

@@ -36,8 +36,8 @@ pub const MEDIUM_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The budget for in-flight memory is `maxmemory` divided by this.
 const MAXMEMORY_TO_BUDGET_RATIO: u64 = 8;
-/// The floor for the in-flight budget derived from `maxmemory`. Writes that wait for replicas may use that whole
-/// budget, even if `maxmemory-clients` or the container's limit lowers it for other buffers.
+/// The floor for the in-flight budget that is derived from `maxmemory`. `maxmemory-clients` or the container's limit
+/// can still lower the budget, but not for the writes that are queued for replicas.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// In a container, the budget is at most the container's limit divided by this. It is small, because the requests of
 /// all entry nodes can arrive at one owner together.
@@ -223,7 +223,8 @@ impl Memory {
 /// limit may lower it.
 impl ReplyLimit for Memory {
     fn len_max(&self) -> usize {
-        // The reply being built cannot raise its own limit: the meters do not yet include this batch's allocations.
+        // `data_bytes` does not include the reply that is being built, because the meters do not yet count this batch's
+        // allocations. So a growing reply cannot raise its own limit.
         let data_bytes = self.meters.sum().dataset_bytes();
         let bytes = match self.client_bytes_max.load(Relaxed) {
             0 => data_bytes,

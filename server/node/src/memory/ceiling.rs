@@ -52,9 +52,9 @@ impl RssCeiling {
 }
 
 impl Memory {
-    /// Counts bytes that were written beyond the memory limit or received from an owner. After every
-    /// `MEASURE_INTERVAL_BYTES`, measures resident memory, wakes the compactor, and shrinks what is left of an expired
-    /// rebalance bonus (the temporary raise of the limit).
+    /// Called with the bytes that a write took beyond the memory limit, or that an owner has replicated to this node.
+    /// After every `MEASURE_INTERVAL_BYTES` it measures resident memory and wakes the compactor. If the temporary raise
+    /// of the limit for rebalancing has expired, it also takes back a part of that raise.
     pub fn note_written(&self, bytes: u64) {
         let ceiling = &self.ceiling;
         let has_grown = || {

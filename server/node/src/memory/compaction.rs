@@ -32,8 +32,8 @@ const COMPRESS_REPLICAS_FROM_PERCENT: u64 = 70;
 const COMPRESS_ALL_FROM_PERCENT: u64 = 80;
 /// From this percentage of the memory limit on, slot transfers to this node pause so that compression can catch up.
 const PAUSE_TRANSFERS_FROM_PERCENT: u64 = 85;
-/// The longest pause of slot transfers. If the node is still full afterwards, client writes are the cause, and eviction
-/// is unavoidable.
+/// Slot transfers to this node wait at most this long for compression. If the node is still full afterwards, client
+/// writes are the cause, and eviction is unavoidable.
 const TRANSFER_PAUSE_MS_MAX: u64 = 3_000;
 
 /// Defragmentation runs only while resident memory exceeds this percentage of `maxmemory`.
@@ -60,8 +60,9 @@ const DEFRAG_SCAN_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const DEFRAG_STEP_BASE_COST_MAX: u64 = 16 * 1024;
 const DEFRAG_RETRY_DELAY_MS: u64 = 10_000;
 
-/// For each byte that the compactor saves or samples, it may scan this many more bytes before it slows down. This
-/// *credit* is capped at one pass over the store.
+/// The compactor slows down when its scans gain nothing. Its *credit* is the number of bytes that it may still scan at
+/// full speed, at most one pass over the store. Each byte that it saves, or samples for a compression dictionary, adds
+/// this much credit.
 const SCAN_CREDIT_PER_SAVED_BYTE: u64 = 40;
 /// Compression may scan the whole store again when the keys' memory has grown by the memory limit divided by this.
 const RESCAN_GROWTH_DIVISOR: u64 = 64;
@@ -87,8 +88,8 @@ pub struct CompactionStatus {
     throttles_clients: AtomicBool,
     /// The compactor's thread. It is unparked when keys are evicted, because the process may be growing.
     pub thread: OnceLock<Thread>,
-    /// How many times the compactor has chosen a task and updated these flags. A waiting thread uses it to detect fresh
-    /// flags.
+    /// Incremented each time the compactor has chosen a task and updated the flags above. A waiting thread watches it
+    /// to know that the flags were set after its wait began.
     decisions: AtomicU64,
     /// The number of allocations that defragmentation has moved since the start.
     pub moved_blocks: AtomicU64,
@@ -236,8 +237,8 @@ impl CompactionPolicy {
         let gaps = || {
             let gap_bytes = super::fragmented_bytes()?;
             if process_bytes > held.dataset_bytes() + gap_bytes + allowed / 32 + UNEXPLAINED_RSS_BYTES_MAX {
-                // Keys and fragmentation do not explain the resident memory. The kernel makes freed pages resident
-                // again to form huge pages, so turn those off.
+                // More memory is resident than keys and fragmentation explain. The kernel makes freed pages resident
+                // again when it forms huge pages, so turn huge pages off.
                 os::allow_huge_pages(false);
             }
             Some(gap_bytes)
@@ -294,8 +295,8 @@ impl CompactionPolicy {
             self.compress_credit.saturating_add(earned).saturating_sub(spent).min(full_scan_bytes(task.limit_bytes));
         self.has_saved |= work.saved_bytes > 0;
         if let Some(credit) = &mut self.move_credit {
-            // Scanning a collection counts as only a few bytes. Charge a minimum per step, so that a full pass over a
-            // store of collections also costs about `limit_bytes` of credit.
+            // `visited_bytes` counts only a few bytes for a collection, so its scan would use up almost no credit.
+            // Charge a minimum per step, so that a full pass over collections also costs about `limit_bytes`.
             let spent =
                 spent.max((task.limit_bytes / (ADDRESS_STRIPES * SHARDS) as u64).min(DEFRAG_STEP_BASE_COST_MAX));
             *credit = (*credit + work.moved_bytes * SCAN_CREDIT_PER_MOVED_BYTE)

@@ -17,9 +17,10 @@ use rondache_store::{Store, evict::kept::KeptKeysMeter};
 
 use super::Memory;
 
-/// Commands on types other than lists may exceed the memory limit of kept (never evicted) keys by `maxmemory` divided
-/// by this. The reason: a queue consumer records each popped job in a hash or a sorted set. If that write failed, the
-/// job would be lost, and the queue would never drain.
+/// A reserve for queue consumers: `maxmemory` divided by this. Suppose the kept (never evicted) keys are at their
+/// limit. A consumer pops a job from a list, and records it in a hash or a sorted set. If that write failed, the job
+/// would be lost, and the queue would never drain. So commands on types other than lists may exceed the limit by the
+/// reserve.
 const MAXMEMORY_TO_RESERVE_RATIO: u64 = 16;
 /// The scan that measures kept keys makes this many full passes while `maxmemory` bytes are written to kept keys.
 const SCANS_PER_MAXMEMORY_WRITTEN: u64 = 32;

@@ -42,8 +42,8 @@ const SMOOTHING_TICKS: u64 = 16;
 const DEFRAG_RESERVE_DIVISOR: u64 = 32;
 const DEFRAG_RESERVE_TICKS: u32 = 100;
 
-/// Extra memory that is allowed during membership changes. It lasts for `REBALANCE_BONUS_TICKS` measurements after the
-/// last change of a slot.
+/// The limit is raised by this much when members join or leave, because comparing and copying slots needs memory. The
+/// raise lasts for `REBALANCE_BONUS_TICKS` ticks after the last change of a slot.
 const REBALANCE_BONUS_BYTES: u64 = 8 * 1024 * 1024;
 const REBALANCE_BONUS_TICKS: u32 = 30;
 
@@ -75,7 +75,8 @@ impl Limit {
     }
 
     /// Sets `maxmemory`. A new value resets the limit's adjustments for fragmentation and rebalancing. The memory that
-    /// is resident at that moment counts as tolerated: it does not lower the effective limit.
+    /// is resident at that moment is tolerated: it does not lower the effective limit. Evictions free few pages, so the
+    /// limit would otherwise fall below a lowered `maxmemory`.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
             self.is_lowering_limit = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
@@ -176,8 +177,8 @@ impl Limit {
         Some(self.bytes() as f64 * nominal(maxmemory * factor) / nominal(maxmemory))
     }
 
-    /// The part of the empty node's memory that is exempt from `maxmemory`. The exemption shrinks gradually as
-    /// `maxmemory` grows, so that a higher `maxmemory` never gives a lower limit.
+    /// How much of the empty node's own memory does not count against a small `maxmemory`. It falls to 0 at
+    /// `SMALL_MAXMEMORY_BYTES`, byte for byte: with a sudden drop, a higher `maxmemory` could give a lower limit.
     fn exempt_baseline_bytes(&self, maxmemory_bytes: u64) -> u64 {
         self.empty_bytes.min(SMALL_MAXMEMORY_BYTES.saturating_sub(maxmemory_bytes))
     }

@@ -29,8 +29,8 @@ use super::Memory;
 /// nested levels.
 const THREAD_STACK_BYTES: usize = 8 * 1024 * 1024;
 
-/// Within a batch, a thread publishes its count only when it has changed by more than this. Every write reads the
-/// counts of all threads, and each publication invalidates a cache line for them.
+/// Within a batch, a thread publishes its count of allocated bytes only when the count has changed by more than this.
+/// Publishing is costly: every write reads the counts of all threads, so each new value causes cache misses.
 const UNPUBLISHED_BYTES_MAX: u64 = 4096;
 
 /// The number of threads with their own counters. Further threads share one.
@@ -334,8 +334,8 @@ impl Memory {
     /// Records the size of the buffer for replies that this worker's clients share.
     #[inline]
     pub fn count_reply_buffer(&self, bytes: usize) {
-        // The last size is kept per thread, so count only on the node's own threads. A service that embeds the node may
-        // move a buffer between its threads.
+        // Count only on the node's own threads. `REPLY_BUFFER` holds the previous size per thread, and would be wrong
+        // in a service that embeds the node and moves a buffer between its threads.
         if REPLY_BUFFER.get() != bytes && self.meters.this_thread_cell().is_some() {
             self.count_client_buffers(REPLY_BUFFER.replace(bytes), bytes);
         }

@@ -156,8 +156,8 @@ impl Memory {
         store.set_evicting(scope.is_some() && settings.maxmemory_bytes > 0, scope.unwrap_or(Scope::All));
     }
 
-    /// Returns the room for keys if `maxmemory` were multiplied by `factor`, as a multiple of the memory that keys use
-    /// now. `empty_bytes` is the node's use without keys. Without `maxmemory` the result is infinite. Exception: if
+    /// For `rondache advise`: how many times the present keys would fit if `maxmemory` were multiplied by `factor`.
+    /// `empty_bytes` is the node's memory use without keys. Without `maxmemory` the result is infinite. Exception: if
     /// `factor` is below 1 and the node uses at least `SHRINK_SIMULATION_BYTES_MIN`, the current use stands in for
     /// `maxmemory`.
     pub fn relative_capacity_if_scaled_by(&self, factor: f64, empty_bytes: u64) -> f64 {
@@ -209,9 +209,9 @@ impl Memory {
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
 
-    /// Returns a size-limited writer for a command's reply. Unless the command `is_repeatable`, up to
-    /// `REPLY_SURPLUS_BYTES` are allowed even in a nearly full container: the reply may hold the last copy of data that
-    /// the command has removed.
+    /// Returns a size-limited writer for a command's reply. `is_repeatable`: the command is a read outside a
+    /// transaction or script, so the client can send it again. Any other reply may take up to `REPLY_SURPLUS_BYTES`
+    /// even in a nearly full container, because it may hold the last copy of data that the command has removed.
     #[inline]
     pub fn reply_writer<'a>(
         &'a self,
@@ -223,8 +223,8 @@ impl Memory {
         ReplyWriter::new(out, version).with_len_limit(allowed, Some(self))
     }
 
-    /// Whether the running batch has taken the node beyond its memory limit, and is large. Large means that it has
-    /// allocated more than `MEDIUM_REQUEST_BYTES_MAX`, and more than the smaller of `bytes` and twice `buffer_len_max`.
+    /// Whether the running batch has taken the node beyond its memory limit by allocating too much. Too much is more
+    /// than `bytes`, or more than twice `buffer_len_max`. Up to `MEDIUM_REQUEST_BYTES_MAX` is always allowed.
     pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
         let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished_growth_bytes());
         limit_bytes != 0
@@ -404,12 +404,13 @@ impl Memory {
             return false;
         }
         if self.pressure.has_incoming_streams() {
-            // Lower the limit once per tick, by less than the headroom kept for replicated writes. That gives the
-            // owners of this node's replicas time to evict their shares, too.
+            // Lower the limit only once per tick, and by less than the headroom kept for replicated writes. This node
+            // cannot evict the keys that it holds as a replica, so their owners need time to do that.
             let (margin, used) = (pressure::eviction_margin_bytes(now), self.current_usage().dataset_bytes());
             let next = now.min(used + margin).saturating_sub(margin / 2);
-            // Keep the limit within two `LIMIT_STEP_BYTES` below the current use. On a large node, the owners need many
-            // ticks to free `margin / 2` bytes here, and the next local write would have to evict all of that itself.
+            // Do not set the limit more than two `LIMIT_STEP_BYTES` below the current use. On a large node, the owners
+            // need many ticks to free `margin / 2` bytes here. Meanwhile the next local write would have to evict all
+            // those bytes itself.
             let next = next.max(now.min(used).saturating_sub(2 * LIMIT_STEP_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;

@@ -27,8 +27,7 @@ use super::{Memory, evict_one, eviction_scope};
 
 /// A node with replicas starts to evict this far below its limit, in percent.
 const EVICTION_MARGIN_PERCENT: u64 = 2;
-/// The smallest fraction of keys that owners are asked to evict, unless it would exceed [`EVICTIONS_PER_ROUND_MAX`]
-/// keys.
+/// An eviction round starts only if at least this fraction of the keys must go, or `EVICTIONS_PER_ROUND_MAX` keys.
 const EVICTION_SHARE_MIN: f64 = 0.001;
 /// The largest fraction of keys that is evicted in one round.
 const EVICTION_SHARE_MAX: f64 = 0.05;
@@ -44,14 +43,14 @@ const NEARLY_FULL_PERCENT: u64 = 90;
 /// A request to evict keys, which a node that is short of memory sends to the owners of the slots that it replicates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EvictionDemand {
-    /// A running total of the fractions of keys that this node has asked owners to evict. [`EVICTION_SHARE_ALL`] means
-    /// 100 %.
+    /// The sum of all fractions of keys that this node has asked owners to evict. Each replication stream sends its
+    /// owner the increase since its last message. [`EVICTION_SHARE_ALL`] means 100 %.
     pub shares: u64,
     /// Whether the node has no room for further writes.
     pub is_full: bool,
 }
 
-/// The state for dividing eviction between this node and the owners of its replicas.
+/// Divides eviction between this node and the owners of the slots that it replicates. Only an owner may evict a key.
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
     /// The current eviction request. Each incoming replication stream has a receiver.
@@ -128,8 +127,8 @@ impl Memory {
         }
     }
 
-    /// The fraction of the used memory that lies above the limit less `eviction_margin_bytes`. `None`: there is no
-    /// excess, or memory is being freed in the background.
+    /// The fraction of the used memory that must be freed to get `eviction_margin_bytes` below the limit. `None`: the
+    /// node is already that far below, or memory is being freed in the background.
     fn excess_fraction(&self) -> Option<f64> {
         let limit_bytes = Some(self.limit_bytes.load(Relaxed)).filter(|&bytes| bytes > 0)?;
         let used_bytes = self.current_usage().dataset_bytes();

@@ -176,9 +176,10 @@ fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
-/// The key of the entry that records up to which version the tombstones of `kind` were discarded. A peer infers from
-/// this entry that older items missing from the message were deleted. So the entry is sent only together with all users
-/// and rules. Release 0.1 forwards it unchanged.
+/// The key of the entry that holds the version of the newest discarded tombstone of `kind`. A node that receives this
+/// entry deletes each item of that kind that is older than this version and missing from the message: see
+/// `apply_missed_deletions`. So a message with this entry must contain all users and rules. Release 0.1 forwards the
+/// entry unchanged.
 fn newest_dropped_tombstone_key(kind: Kind) -> ItemKey {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
@@ -195,8 +196,9 @@ pub fn cluster_version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> 
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
-/// The key of the entry that remembers the default user's removed configuration, as a hash. One node that configures
-/// the same value again is then enough to restore the password.
+/// The key of the entry that lets an operator undo the removal of the default user's password. It holds the hash of the
+/// removed configuration. If one node configures that same value again, the password is restored without the agreement
+/// of the other members.
 fn removed_password_key() -> ItemKey {
     (Kind::Configured, "removed password".to_owned())
 }
@@ -290,8 +292,8 @@ impl Catalog {
             self.fill_from_own_settings();
             return self.merge(vec![version_entry(self.versions.1)]);
         };
-        // Default to the first version. A cluster that never saved its catalog must not jump to this program's newest
-        // version.
+        // If the saved catalog names no cluster version, the cluster has the first one. A restart must not make it jump
+        // to this program's newest version.
         let mut items = self.merge(vec![version_entry(super::version::FIRST_VERSION)]);
         items.extend(self.merge(changes));
         if self.is_initialized() {
@@ -358,8 +360,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Returns an item's configured value. If the configuration gives the default user only a password, the result
-    /// keeps the permissions that ACL SETUSER has set.
+    /// Returns an item's value in this node's configuration. Exception: if the configuration gives the default user
+    /// only a password, the result combines that password with the permissions that ACL SETUSER has set.
     fn configured_value(&self, item: &ItemKey) -> Option<String> {
         let own = self.own.get(item)?;
         let (passwords, permissions) = split_passwords(own);
@@ -467,9 +469,10 @@ impl Catalog {
         items
     }
 
-    /// Applies deletions whose tombstones are already discarded. Suppose only one of the two catalogs has an item, and
-    /// the other one has discarded a tombstone that is newer than the item. Then the item counts as deleted. Removes
-    /// such items from this catalog and from the peer's (`theirs`), and returns their keys.
+    /// Keeps a node that was away for long from bringing deleted users or rules back. Suppose A deletes user x while B
+    /// is away, and later discards the tombstone. Now only B has x, and x is older than the newest tombstone that A has
+    /// discarded. So x counts as deleted. Removes such items from this catalog and from the peer's (`theirs`), and
+    /// returns their keys.
     fn apply_missed_deletions(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
         let (mark, mut dropped) = (newest_dropped_tombstone_key(kind), Vec::new());
         let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
@@ -497,8 +500,9 @@ impl Catalog {
             .collect()
     }
 
-    /// Drops the oldest tombstones beyond `TOMBSTONES_MAX` per kind. For users and rules, records the newest dropped
-    /// version. All nodes drop the same ones, so that they do not send them to each other again.
+    /// Drops the oldest tombstones beyond `TOMBSTONES_MAX` per kind. For users and rules, records the version of the
+    /// newest dropped one, for `apply_missed_deletions`. All nodes drop the same tombstones. Otherwise they would keep
+    /// sending each other the dropped ones.
     pub(super) fn limit_tombstones(&mut self) {
         let tombstones = self.entries.values().filter(|change| change.value.is_none());
         let mut tombstones: Vec<_> =

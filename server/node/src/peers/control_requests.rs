@@ -32,7 +32,8 @@ pub struct ControlRequests {
     changed: Notify,
 }
 
-/// The cluster's id, this node's run (its directory id and generation), and the run of each live member.
+/// The cluster's id, this node, and the live members. A `NodeRun` identifies one start of a node, by its directory id
+/// and generation.
 pub(crate) type Membership = (ClusterId, Option<NodeRun>, Vec<NodeRun>);
 
 impl ControlRequests {

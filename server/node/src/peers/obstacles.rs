@@ -12,7 +12,7 @@ use rondache_system::clock;
 
 use super::problems::{ONE_TIME_PROBLEM_TTL, Problem};
 
-/// The maximum number of commands listed per database and remedy, and of clients listed per command.
+/// The most commands that an `ObstacleGroup` lists, and the most clients that it lists for each command.
 const LISTED_NAMES_MAX: usize = 8;
 /// Recorded names are truncated to this many characters.
 const NAME_LEN_MAX: usize = 80;
@@ -44,8 +44,8 @@ impl ObstacleCause {
     }
 }
 
-/// The commands seen since the node's start or `CONFIG RESETSTAT` that a cluster refuses. They are grouped by database,
-/// and by whether the cause is `NeedsOneNode`.
+/// The commands that a cluster refuses, as seen since the node's start or `CONFIG RESETSTAT`. They are grouped by
+/// database and remedy. The `bool` is set for the cause `NeedsOneNode`, for which a whole database is no remedy.
 #[derive(Debug, Default)]
 pub struct Obstacles(Mutex<BTreeMap<(usize, bool), ObstacleGroup>>);
 

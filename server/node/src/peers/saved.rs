@@ -26,8 +26,8 @@ use super::{bus::credentials::ClusterFacts, thread::net::ClusterNet};
 const MAGIC: &str = "rondache-cluster 1 ";
 /// Changes within this time are written together.
 const WRITE_DEBOUNCE: Duration = Duration::from_millis(200);
-/// How long a member that left or was forgotten is kept in the file. When a whole cluster is stopped node by node, the
-/// last node must still know the first.
+/// How long a member that left or was forgotten is kept in the file. If a whole cluster is stopped node by node, the
+/// node that stops last must still know the one that stopped first, to find it after the restart.
 const FORMER_MEMBER_RETENTION_MS: u64 = 24 * 3600 * 1000;
 /// The largest number of former members. The oldest are dropped first.
 const FORMER_MEMBERS_MAX: usize = 64;

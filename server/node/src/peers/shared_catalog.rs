@@ -18,8 +18,8 @@ use super::{
     version::{self, UpgradeTimer},
 };
 
-/// How long a changed library is left out of catalog sync. The command that changes it runs on every member, and would
-/// fail at a member that already got the library from the catalog.
+/// How long a changed library is left out of catalog sync. A command such as FUNCTION LOAD runs on every member. If the
+/// sync reached a member first, the command would fail there, because the library already exists.
 const LIBRARY_SYNC_DELAY_MS: u64 = 2_000;
 /// How long a command waits for a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);

@@ -30,9 +30,9 @@ pub fn check_compatible(version: u16, (min, max): (u16, u16)) -> Result<(), Stri
 
 /// The highest version that at least half of the live members speak.
 ///
-/// A restarted node may raise the cluster to the version in its files, but no higher than this. Members that do not
-/// support that version have missed the upgrade, and exit. The cap keeps a node that upgraded alone from shutting down
-/// most of the cluster.
+/// This is the limit up to which a restarted node may raise the cluster version to the one in its files. Members that
+/// do not support the raised version have missed the upgrade, and exit. Without the limit, a node that upgraded alone
+/// could shut down most of the cluster.
 pub(super) fn highest_version_supported_by_half(view: &View) -> u16 {
     let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
     versions.sort_unstable();

@@ -10,7 +10,7 @@ use rondache_system::clock;
 
 use super::redact;
 
-/// The most arguments that are stored. For a longer command, the last one says how many were left out.
+/// The most arguments that are stored. If a command has more, the last stored one is `... (N more arguments)`.
 const ARGS_MAX: usize = 32;
 /// The number of bytes that are stored of each argument.
 const ARG_LEN_MAX: usize = 128;

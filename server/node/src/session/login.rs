@@ -32,7 +32,8 @@ impl Session {
         }
     }
 
-    /// A second session for a client that is logged in, with the same permissions.
+    /// A temporary session with the permissions of a logged-in client. Used while a long script holds up the task that
+    /// has the client's own session.
     #[must_use]
     pub fn secondary_for_client(client: Arc<Client>, users: &Users) -> Self {
         let name = client.facts.lock().user.clone();

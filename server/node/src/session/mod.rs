@@ -63,8 +63,8 @@ pub struct Session {
     pub remote: RemoteState,
     /// The state of reads that wait for other clients to load their keys from the origin.
     pub read_wait: ReadWait,
-    /// Keeps this client's commands that a cluster refuses from being recorded more than once a second. Holds the
-    /// second of the latest such command (boot clock), and the hashes of the commands recorded in that second.
+    /// Rate-limits `Node::record_cluster_incompatibility`, so that it records each command of this client at most once
+    /// a second. Holds the second of the latest call (boot clock), and the hashes of the commands recorded in it.
     pub(crate) obstacles: (u64, Vec<u64>),
     /// Whether commands can skip the special checks: the client is logged in, gets all replies, is not at the sentinel
     /// port, and has no transaction, subscriptions or tracking. [`Session::update_is_plain`] updates it.
@@ -121,12 +121,13 @@ pub struct RemoteState {
     pub watched: Slots,
     /// The slots that the connection has written to, for WAIT. `None`: none, or the node never had other members.
     pub written: Option<Box<WrittenSlots>>,
-    /// The number of replicas that a WAIT inside the running transaction replies with.
+    /// The reply for a WAIT inside the running transaction: a number of replicas. It is computed before the transaction
+    /// locks its shards.
     pub acknowledged: i64,
     /// Whether other nodes have state for this client. They must be notified when it ends.
     pub is_held: bool,
-    /// Extra data for the running requests: the address of a client at another node, and a blocked command's queue
-    /// position at the slot's previous owner.
+    /// Data that is sent along with a remote request: the client's address, and a blocked command's queue position at
+    /// the slot's previous owner.
     pub preface: Option<Arc<Preface>>,
 }
 
@@ -139,7 +140,8 @@ pub struct ReadWait {
     /// Whether reads must no longer wait for other clients' loads, because this client has to load a key itself, or has
     /// sent more requests.
     pub is_over: bool,
-    /// Whether the pipeline continues in the next batch, because the last one did not execute all received requests.
+    /// Whether the last batch left received requests unexecuted. The next batch then continues this wait, instead of
+    /// starting a new one.
     pub continues: bool,
 }
 

@@ -8,8 +8,9 @@ const POSITIONS_MAX: usize = 1024;
 
 /// The slots that a connection has written to, with the position of the last write in each.
 ///
-/// Bound: `POSITIONS_MAX` positions, then one bit per slot. Without positions, WAIT does not notice that a failover has
-/// lost a write. It still counts only replicas that have every write which the slots' owners have now.
+/// Bound: `POSITIONS_MAX` positions. Beyond that, only one bit per slot is kept. WAIT then counts the replicas that
+/// have all writes of the slots' current owners. So it does not notice if a failover has lost one of the connection's
+/// writes.
 #[derive(Debug, Default)]
 pub struct WrittenSlots {
     positions: HashMap<u16, SlotPosition>,

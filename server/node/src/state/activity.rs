@@ -146,9 +146,9 @@ impl Node {
     fn mark_active(&self) {
         let activity = &self.activity;
         if activity.is_idle() {
-            // Refresh the clock that timestamps the change lists, before any thread sees the node awake. That clock
-            // lags while the node is idle. With a stale timestamp, a write could lose against an older one after a
-            // partition.
+            // The clock that timestamps the change lists lags while the node is idle. Refresh it before any thread sees
+            // the node awake. Otherwise a new write would look old, and an older write could win against it when the
+            // two sides of a partition merge.
             let now_ms = clock::boot_ms();
             self.store.changes().tick(now_ms, 0);
             activity.woken_ms.store(now_ms, Relaxed);

@@ -133,9 +133,9 @@ pub struct BlockedHandle {
 }
 
 impl BlockedCommands {
-    /// Returns the queue position for a command that blocks: `earlier` if a previous owner has assigned one, or else
-    /// the end of the queue. Positions are timestamps, so new commands also rank behind commands still in transit from
-    /// a previous owner.
+    /// Returns the queue position for a command that blocks: `earlier` if the slot's previous owner has assigned one,
+    /// or else the end of the queue. Positions are timestamps. So after a slot has moved, a command that blocked at the
+    /// previous owner stays ahead of newer commands, even if it arrives here after them.
     pub fn assign_queue_position(&self, earlier: u64) -> u64 {
         self.last_queue_position.fetch_max(earlier.max(rondache_system::clock::unix_us()), Ordering::Relaxed);
         let next = self.last_queue_position.fetch_add(1, Ordering::Relaxed).wrapping_add(1);

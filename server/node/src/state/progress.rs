@@ -40,8 +40,8 @@ pub struct WorkerProgress {
 }
 
 impl WorkerProgress {
-    /// Records that a long script still runs, and that operators will be able to kill it. It counts as progress of all
-    /// workers, because any of them may wait for its shards.
+    /// Records that a long script still runs, and that operators will be able to kill it. Meanwhile no worker counts as
+    /// stalled, because any of them may only be waiting for the script's shards.
     pub fn note_killable_script(&self) {
         self.script_beats.fetch_add(1, Relaxed);
     }

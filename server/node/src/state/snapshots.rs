@@ -66,9 +66,9 @@ pub struct State {
     pub loaded_keys: u64,
     /// The keys that the last load skipped because they had expired.
     pub expired_keys: u64,
-    /// The run of a node (`dir` id and generation) that the `.run` file named at startup. If this node fails to rewrite
-    /// the file, the file still names that old run. The old run must not be mistaken for another node that uses the
-    /// same directory.
+    /// The node (`dir` id and generation) that the `.run` file named at startup, usually this node before its restart.
+    /// If this node fails to rewrite the file, that entry stays. It must then not be mistaken for another node that
+    /// uses the same directory.
     pub run_at_start: Option<NodeRun>,
     /// `Some(true)` after a SHUTDOWN that saves, `Some(false)` after SHUTDOWN NOSAVE, and otherwise `None`.
     pub saves_at_end: Option<bool>,

@@ -56,8 +56,8 @@ impl UnackedWrite {
         if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
     }
 
-    /// Marks the write as confirmed in the store if enough replicas have it. Returns `false` if they do not, or if it
-    /// is too late: another node that claims the slot was already told that the write is unconfirmed.
+    /// Marks the write as confirmed in the store, and returns `true`, if enough replicas have it. Returns `false` even
+    /// then if this node has yielded the slot to a competing owner, and reported the write to it as unconfirmed.
     fn confirm_if_acked(&self, node: &Node) -> bool {
         let slots = || std::iter::once(&self.written).chain(&self.others);
         let has_all =

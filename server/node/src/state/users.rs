@@ -60,14 +60,14 @@ impl Node {
         if self.cluster.may_write() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
-    /// Fetches the catalog from a quorum before an item is edited. Editing an outdated version of the item could undo a
-    /// deletion.
+    /// Fetches the catalog from a quorum before an item is edited. Suppose another node has deleted a user, and this
+    /// node does not know yet. ACL SETUSER here would edit the old copy, and bring the user back with its old rules.
     pub fn refresh_catalog(&self) -> Result<(), CommandError> {
         if self.cluster.catalog.try_sync_with_quorum() { Ok(()) } else { Err(NO_QUORUM) }
     }
 
-    /// Checks that new settings would not lock out the other live members, if any. It tests only the loopback address,
-    /// not the members' real addresses.
+    /// Checks that new settings would not make this node refuse the other live members, for example by setting a
+    /// password without a cluster secret. It tests only the loopback address, not the members' real addresses.
     ///
     /// # Errors
     /// The reason why the members would be refused.

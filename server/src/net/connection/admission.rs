@@ -19,8 +19,8 @@ use super::{BatchEnd, Connection, READ_BUF_LEN};
 /// request is read beyond the budget, the client's sending rate is checked at least this often.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The minimum sending rate of a client whose request is read beyond the memory budget. It applies only while other
-/// connections wait to exceed the budget. A client that falls behind by more than [`STALL_MAX`] is disconnected.
+/// A client that is allowed to exceed the memory budget makes other large requests wait. While any are waiting, the
+/// client must send at least at this rate. If it falls behind by more than [`STALL_MAX`], it is disconnected.
 const RECEIVE_BYTES_PER_MS_MIN: usize = 256;
 const STALL_MAX: Duration = Duration::from_secs(2);
 

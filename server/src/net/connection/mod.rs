@@ -111,8 +111,8 @@ impl Connection {
         if let Transport::Unix(_) = &*transport {
             client.facts.lock().unix_socket = Some(settings.unix_socket.as_str().into());
         }
-        // The flag selects which ports are advertised to the client. Without a plain port, even a Unix client gets the
-        // TLS ports.
+        // `uses_tls` selects whether the client is given the nodes' TLS ports or their plain ports. If there is no
+        // plain port, even a client on the Unix socket gets the TLS ports.
         client.uses_tls.store(uses_tls || !settings.has_plain_port, Ordering::Relaxed);
         let session = Session::for_new_connection(client, purpose, &settings.users);
         session.client.is_redirecting.store(session.caller.is_redirected(), Ordering::Relaxed);

@@ -218,8 +218,8 @@ impl Connection {
             }
         }
         self.session.note_written(&remote.written);
-        // Clear the blocked state before sending the reply. Afterwards the client may block again, and a CLIENT UNBLOCK
-        // must then end that new wait.
+        // Clear the blocked state before sending the reply. Once the client has the reply, it may block again. A CLIENT
+        // UNBLOCK must then apply to the new wait, and not to this finished one.
         self.session.client.end_remote_wait();
         let is_sent =
             replies.is_empty() || !self.close_if_over_output_limit(worker, replies.len()) && self.send(worker, replies);

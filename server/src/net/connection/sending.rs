@@ -74,8 +74,8 @@ impl Connection {
 
     fn read_ahead_within_budget(&mut self, cx: &mut Context<'_>) {
         let chunks_max = self.node.settings.load().query_buffer_len_max / READ_BUF_LEN;
-        // Read ahead only while the bytes in flight take at most half of the memory budget. The other half stays free
-        // for other clients' large requests.
+        // Read ahead only while the bytes in flight would fit into the memory budget a second time. So half of the
+        // budget stays free for other clients' large requests.
         let has_room = |memory: &Memory| memory.fits_in_flight_budget(memory.in_flight_bytes() as usize);
         while self.read_ahead.len() < chunks_max && has_room(&self.node.memory) {
             let unfilled = self.read_ahead.pop_back_if(|last| last.len() < READ_BUF_LEN);

@@ -76,17 +76,17 @@ pub(crate) struct RemoteBatch {
 /// The timing of a batch's attempts, retries and deadline.
 #[derive(Debug)]
 pub(crate) struct RetrySchedule {
-    /// When the requests arrived. For a blocked command that lost its owner: shortly before the loss.
+    /// When the requests arrived. A retry's age counts from here. If a blocked command loses its owner, this moves
+    /// forward to the earliest time at which that owner may have failed.
     pub(crate) began: Instant,
     /// The end of all attempts. `None`: no limit (blocking commands).
     pub(crate) deadline: Option<Instant>,
-    /// Whether the deadline was already extended. That happens once, so that reads can still run after the writes
-    /// before them have timed out waiting for replicas.
+    /// Whether the deadline was already extended. If writes wait for missing replicas until the deadline, they fail.
+    /// The deadline is then extended once, so that the reads queued behind these writes can still run.
     pub(crate) is_extended: bool,
     /// When rejected requests are sent again, unless routes change earlier.
     pub(crate) retry_at: Option<Instant>,
-    /// The pause before the next attempt. Set if an owner has no reply yet, and has asked for the request to be
-    /// repeated.
+    /// The pause before the next attempt. Set if an owner has replied `Status::Pending`, which means "ask again later".
     pub(crate) pause: Option<Duration>,
     /// How many times requests were rejected or lost. Determines the pause before the next attempt.
     pub(crate) tries: u32,
@@ -267,7 +267,7 @@ impl RemoteBatch {
         if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
     }
 
-    /// Records that the owner has no reply to a request yet, and sets the pause before the request is sent again.
+    /// Handles `Status::Pending`: the owner cannot complete the request yet. Sets the pause before it is sent again.
     pub(crate) fn mark_pending(&mut self, index: usize, now: Instant) {
         self.set_request_state(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.request_options.reader != 0);
@@ -435,11 +435,11 @@ pub(crate) struct RemoteRequest {
     pub(crate) seen: Option<Route>,
     /// Whether a node that did not reply may have executed the request.
     pub(crate) may_have_run: bool,
-    /// The index in the command table, if this read may share one reply with identical reads. Cleared after its first
-    /// attempt.
+    /// The command's index in the command table. Set only if this read may share one reply with identical reads, and
+    /// only until its first attempt.
     pub(crate) mergeable_as: Option<u16>,
-    /// The last two peers that received the request and did not reply. Not recorded for a blocking request, which may
-    /// outlast any number of owners.
+    /// The last two peers that received the request and did not reply: see `was_lost_at_two_dead_peers`. Not recorded
+    /// for a blocking request, during whose long wait any number of owners may die.
     pub(crate) lost_at: [Option<PeerIndex>; 2],
     /// Whether the request can change data.
     pub(crate) is_write: bool,

@@ -94,7 +94,7 @@ struct SlotUnit {
     is_write: bool,
 }
 
-/// Where a command's reply is: in which slot's EXEC reply (`unit`), and at which index of that array.
+/// Where a command's reply is: element number `element` of the EXEC reply for the slot at index `unit`.
 #[derive(Clone, Copy, Debug)]
 struct ReplyLocation {
     unit: u32,
@@ -121,7 +121,7 @@ pub(crate) struct CrossSlotTransaction {
     units: Vec<SlotUnit>,
     commands: Vec<Command>,
     new_request: NewRequest,
-    /// The client id under which the watched slot's owner holds the WATCH. `Some(0)`: the entry node holds it.
+    /// The id by which the watched slot's owner knows the client's WATCH. `Some(0)`: the entry node holds the WATCH.
     watch: Option<u64>,
 }
 
@@ -315,7 +315,7 @@ fn split_exec_reply(reply: &[u8]) -> Result<Vec<&[u8]>, &[u8]> {
     Ok(elements)
 }
 
-/// Whether the command is DEL or UNLINK. No other write is split by slot and has the replies of its parts summed.
+/// Whether the command is DEL or UNLINK. They are recognised as the only writes whose per-slot replies are summed.
 fn deletes_keys(spec: &CommandSpec) -> bool {
     spec.flags.contains(Flags::WRITE) && matches!(spec.spread, Spread::Split(Merge::Sum))
 }

@@ -32,8 +32,8 @@ use crate::remote::batch::{RemoteBatch, State};
 /// The number of buckets in which a link remembers its latest queued reads, to find duplicates. A read's bucket is its
 /// slot modulo this number.
 const QUEUED_READ_BUCKETS: usize = 16;
-/// The longest reply that identical reads may share. Longer ones would bypass the owner's limit on reply bytes per
-/// frame.
+/// The longest reply that identical reads may share. The owner limits the reply bytes per frame, but does not see the
+/// copies that this node makes. Copies of long replies would defeat that limit.
 const SHARED_REPLY_LEN_MAX: usize = 64 * 1024;
 
 /// A queued read whose reply identical reads may share.
@@ -47,8 +47,8 @@ struct ShareableRead {
     place: (u64, usize),
 }
 
-/// The requests of one batch that are not sent, but get a copy of an identical queued read's reply. `frame` is a dummy
-/// frame number by which they are found in their batch.
+/// The reads of one batch that are not sent, but get a copy of an identical queued read's reply. In their batch they
+/// are marked as sent in the dummy frame number `frame`, so that they can be found when the reply arrives.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MergedReads {
     key: RemoteBatchKey,
@@ -103,12 +103,14 @@ fn options_that_must_match(request_options: &RequestOptions) -> (u8, bool, bool)
 }
 
 impl ShareableReads {
-    /// Forgets all queued reads. Called when bytes leave the queue, because a read that was sent must not be shared.
+    /// Forgets all queued reads. Called when bytes leave the queue. A read that was sent may already have run, so its
+    /// reply could be stale for a client that asks now.
     pub(super) fn clear(&mut self) {
         self.0.iter_mut().for_each(|leader| leader.request = 0..0);
     }
 
-    /// Records the latest request for a slot. `request` is empty unless identical reads may share its reply.
+    /// Records the latest queued request for a slot. Pass an empty `request` if its reply must not be shared. That also
+    /// keeps later reads from sharing the reply of a read before it.
     pub(super) fn record_latest_request(
         &mut self,
         slot: u16,

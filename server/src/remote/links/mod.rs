@@ -43,8 +43,8 @@ use super::{
 pub(crate) struct Links {
     origin: u64,
     next_write_number: u64,
-    /// The low-water mark of write ids: no request with a lower number is retried, except in batches that may block
-    /// indefinitely.
+    /// Requests with a lower write id number are never retried. New write ids carry this bound, so that owners can
+    /// forget the stored replies. Batches that may block indefinitely are exempt from it.
     settled_write_number: u64,
     links: Vec<Link>,
     batch_cells: Vec<BatchCell>,
@@ -193,8 +193,8 @@ impl Links {
         }
     }
 
-    /// Counts the send queues' capacity beyond `QUEUE_BYTES_KEPT` as in-flight memory, so that no keys are evicted for
-    /// it.
+    /// Counts the send queues' capacity beyond `QUEUE_BYTES_KEPT` as in-flight memory: temporary buffers, for which no
+    /// keys are evicted.
     pub(crate) fn count_memory(&mut self, memory: &Memory) {
         let bytes = self.links.iter().map(|link| link.out.capacity()).sum::<usize>().saturating_sub(QUEUE_BYTES_KEPT);
         if bytes != self.counted_bytes {
@@ -346,8 +346,8 @@ impl RemoteBatchKey {
 struct BatchCell {
     generation: u32,
     remote: Option<Box<RemoteBatch>>,
-    /// The lowest write id number that this batch may still retry. `None` for a batch that may block indefinitely,
-    /// which would otherwise force owners to remember all later writes.
+    /// The lowest write id number that this batch may still retry. `None` for a batch that may block indefinitely. Its
+    /// number would hold back `settled_write_number`, and owners would have to keep the replies of all later writes.
     write_number_min: Option<u64>,
 }
 
@@ -713,8 +713,8 @@ impl Links {
             encoder.finish(&mut link.out);
             if frame::finish(&mut link.out, begun, FRAME_LEN_MAX).is_err() {
                 link.requeue_merged_reads(id, remote);
-                // The frame was too long and is dropped. Cancel the context (`PREFACE`) queued for it with an empty
-                // one, or the peer would apply it to the next frame.
+                // The frame was too long and is dropped, but its `PREFACE` frame may already be queued. Override that
+                // with an empty `PREFACE`, or the peer would apply it to the next frame.
                 put_small_frame(&mut link.out, kind::PREFACE, &[]);
                 remote.fail_frame(number, ForwardFailure::TooLong);
                 continue;
@@ -842,8 +842,8 @@ impl Links {
         let Some(answered) = assign_replies(remote, &reply, peer, frame, now)? else { return Ok(()) };
         let ReplySummary { has_progress, is_refused, lacks_replicas } = answered;
         if lacks_replicas {
-            // Waiting for replicas may take as long as a full copy of the slot. So park the batch, which counts its
-            // bytes against `PARKED_BYTES_MAX`.
+            // Waiting for replicas may take as long as a full copy of the slot, so such requests could pile up. Park
+            // the batch, because `PARKED_BYTES_MAX` limits the bytes of parked batches.
             self.back_off_batch(key, now);
             self.batch_mut(key).into_iter().for_each(RemoteBatch::wake);
         } else if remote.schedule.pause.is_some() {
@@ -958,8 +958,8 @@ impl Links {
         }
     }
 
-    /// Schedules a retry of requests for which the owner has no reply yet, such as reads that wait for a load. Restarts
-    /// the deadline, because the owner is alive and limits that wait itself.
+    /// Schedules a retry of requests that got `Status::Pending`, such as reads that wait for another client's load.
+    /// Restarts the deadline, because the owner is alive and limits that wait itself.
     pub(crate) fn schedule_pending_retry(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) {
         let Some(remote) = self.batch_mut(key) else { return };
         let Some(pause) = remote.schedule.pause.take() else { return };

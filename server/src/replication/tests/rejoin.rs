@@ -43,9 +43,9 @@ fn heal_partition(world: &mut World) -> usize {
     bytes
 }
 
-/// Three lists for each type: commands that create the key `K`, writes that must delete `K` at the winner when a
-/// partition heals, and writes that must not. The writes run on the losing side. A write marked `!` is also tested with
-/// `K` missing on that side. `O` is another key of the same type.
+/// Test cases for a healed partition. For each type there are three lists. The first creates the key `K`. The others
+/// hold writes that run on the losing side: those that must make the winner delete its `K`, and those that must not. A
+/// write marked `!` is also tested with `K` missing on the losing side. `O` is another key of the same type.
 const CONFLICT_CASES_BY_TYPE: [(&str, &str, &str); 8] = [
     (
         "set K 1",

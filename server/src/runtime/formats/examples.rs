@@ -10,8 +10,8 @@ use serde::de::{
 /// The number of generated values. It is enough to reach all variants of the most deeply nested enum.
 const GENERATED_VALUE_COUNT: usize = 2000;
 
-/// Example values of a type, each with the enum variants that it is the first to contain. The first value also gets the
-/// name "", which stands for the type itself.
+/// Example values that together contain all enum variants nested in `T`. Each comes with the names of the variants that
+/// no earlier example contains. The first also gets the name "", which stands for the type itself.
 pub(super) fn covering_all_variants<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
     let (mut source, mut seen, mut examples) = (ExampleDeserializer::default(), BTreeSet::new(), Vec::new());
     for _ in 0..GENERATED_VALUE_COUNT {

@@ -61,8 +61,8 @@ const HANDOFFS_PER_TICK_WHEN_IDLE: usize = 768;
 /// The handoff limit falls with this node's load: to 1/2 at this many commands per second, to 1/3 at twice as many, and
 /// so on.
 const COMMANDS_PER_S_HALVING_HANDOFFS: usize = 16;
-/// The handoff limit per tick on a busy node. It is low because all requests of a pipeline wait for the one whose slot
-/// is in handoff.
+/// The handoff limit per tick on a busy node. It is low because one slot in handoff delays every pipeline that has a
+/// request for that slot.
 const HANDOFFS_PER_TICK_WHEN_BUSY: usize = 12;
 
 /// An action that `Coordination` leaves to its caller, because it does no I/O. Actions must be carried out in order.
@@ -403,7 +403,8 @@ impl Coordination {
     }
 
     pub(crate) fn tick(&mut self) {
-        // An idle node ticks only once a second. Round the counter up, so that all periodic work runs in that tick.
+        // An idle node ticks only once a second. Round its counter up to a multiple of `TICKS_PER_HEARTBEAT`, so that
+        // all periodic work is due in each such tick.
         self.ticks =
             (self.ticks + 1).next_multiple_of(if self.node.activity.is_idle() { TICKS_PER_HEARTBEAT } else { 1 });
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
@@ -413,8 +414,8 @@ impl Coordination {
         let awaited = self.node.cluster.awaited.slots();
         self.with_coordinator(|coordinator, io| coordinator.prioritize_replication(io, &awaited));
         self.with_coordinator(|coordinator, io| coordinator.tick(io));
-        // Do not trim the change lists of a node that has seeds but is alone. It may have missed an existing cluster,
-        // and merging into that needs all its changes.
+        // Do not trim the change lists of a node that has seeds but is alone. It may have failed to reach an existing
+        // cluster. If it merges into that cluster later, it must report all keys that it has changed.
         let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
         self.storage.maintain_change_lists(self.coordinator.is_stable() && !may_merge);
         if self.ticks.is_multiple_of(TICKS_PER_STREAM_CHECK) {

@@ -153,7 +153,8 @@ pub(super) fn switch_to_winning_cluster(
 }
 
 /// Sends the change lists in `left` to each member of the winning cluster. Removes a slot from `left` once its owner
-/// has applied the list. Asks each member for the current members, because other merging nodes join and get slots.
+/// has applied the list. Keeps refreshing the member list, because other nodes of the losing cluster join meanwhile,
+/// and may become the owners of these slots.
 async fn send_changes_to_winner(
     left: &mut Vec<(u16, Vec<Change>)>,
     hash_seed: u64,

@@ -42,12 +42,13 @@ use crate::runtime::snapshots::{
 
 /// How often a restarting node announces to the members which slots its snapshot contains.
 const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a restarting node that knows of no snapshot waits for former members, which may be starting too. Also the
-/// delay before a longer wait is reported as a problem, and before the node announces that all slots have owners.
+/// A short wait with three uses. A restarting node that knows of no snapshot waits this long for former members, which
+/// may be starting too. A wait for members is reported as a problem after this time. And once all slots have owners,
+/// the node waits this long before it announces that.
 const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
-/// If loaded snapshots prove outdated, how long this node goes on deleting stale keys from slots that move to it. A
-/// slot's previous owner may not have deleted them yet.
+/// If loaded snapshots prove outdated, this node deletes the stale keys of each slot that it gets, because the previous
+/// owner may not have done so yet. It stops once it has got no further slot for this long.
 const OUTDATED_SLOT_WAIT: Duration = Duration::from_secs(10);
 
 const REFUSED_SNAPSHOT_HINT: &str =
@@ -74,7 +75,8 @@ pub(super) struct Restart {
     outdated: Option<(BTreeSet<u16>, Instant)>,
     /// The generations (start times) of all members seen since this node started. Bound: one per peer in `Routing`.
     generations: BTreeSet<u64>,
-    /// What was last written to the `.run` file: the id of this node's current run, and whether it lacked a quorum.
+    /// What was last written to the `.run` file: the id of this run (one process lifetime), and whether the node lacked
+    /// a quorum.
     recorded: Arc<Mutex<Option<(NodeRun, bool)>>>,
 }
 
@@ -139,8 +141,8 @@ impl Coordination {
         }
     }
 
-    /// Whether a requested shutdown must wait until the restart is complete. Once any member serves, the existing
-    /// snapshots become unusable, so this node has to load its keys and save them anew.
+    /// Whether a requested shutdown must wait until the restart is complete. As soon as any member serves clients, this
+    /// node's snapshot counts as outdated. To keep its keys, the node must then load them and save a new snapshot.
     pub(super) fn must_finish_restart(&self) -> bool {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
         let has_keys =
@@ -196,8 +198,8 @@ impl Coordination {
         if self.departure.is_some() && self.node.snapshots.is_restarting.load(Relaxed) {
             return;
         }
-        // Send no `Offer` while this node has yet to load all slots from a standalone `dump.rdb`, which an `Offer`
-        // cannot describe. Without the offer, a joining node waits and claims no slots.
+        // Send no `Offer` until a standalone `dump.rdb` is loaded. That file provides all slots, which an `Offer`
+        // cannot express. A joining node waits for the missing offer, and so claims none of the slots meanwhile.
         let has_all = restart.last_run_files.has_standalone_dump_to_load()
             || restart.last_run_files.is_alone && restart.loading.is_some();
         let may_offer = restart.phase == Phase::Vacant && !has_all;

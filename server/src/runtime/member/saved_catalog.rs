@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 pub(in crate::runtime) struct Content {
     /// The cluster's version when the file was written.
     cluster_version: u16,
-    /// Hashes of the node's configured values when they last took effect. The next start detects edits by them.
+    /// Hashes of the node's configured values when they last took effect. The next start compares them to find out
+    /// which values the operator has edited.
     configured: ConfiguredHashes,
     changes: Vec<Change>,
 }
@@ -85,8 +86,8 @@ impl CatalogFile {
         Ok(Self { path, written, remembered: Some(SavedCatalog { cluster: cluster.facts.id, changes, edited }) })
     }
 
-    /// Gives the saved catalog to a node that does not serve yet. If the configuration restricts no user, the saved
-    /// users protect the node until it has rejoined its cluster.
+    /// Gives the saved catalog to a node that does not serve yet. If the configuration lets every client in without a
+    /// login, also applies the saved users at once. Otherwise the node would be open until it has rejoined its cluster.
     pub(crate) fn restore(&mut self, node: &Node) {
         let Some(remembered) = self.remembered.take() else { return };
         let Ok(()) = node.settings.update(|settings| {

@@ -233,8 +233,8 @@ impl StatusPublisher {
         }
         let placement = self.shown_versions.2;
         let begun = self.rebalancing.get_or_insert(RebalanceStart { at: Instant::now(), slots: slots_left, placement });
-        // Reset the total of slots to move when a new placement arrives. While there was no placement for the current
-        // members, every slot counted as one to move.
+        // Restart the total of slots to move when a new placement arrives. The old total may be far too high: until
+        // there is a placement for the current members, all slots count as still to move.
         let is_same = std::mem::replace(&mut begun.placement, placement) == placement;
         begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;

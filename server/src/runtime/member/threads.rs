@@ -47,7 +47,9 @@ impl Coordination {
         let mut tick = node.activity.ticks(TICK);
         loop {
             self.execute_outputs(&net).await;
-            // A busy coordinator does not park for seconds, and it frees what other threads have allocated.
+            // Update the node's memory count with what this thread has allocated and freed. That normally happens when
+            // the thread goes idle, but a busy coordinator may not do so for seconds. Meanwhile it frees memory that
+            // other threads have allocated, so the count would be too high.
             node.memory.publish_thread_usage();
             if node.shutdown.is_cancelled() {
                 return;
@@ -128,8 +130,8 @@ pub(super) async fn run_freeze_guard_heartbeat(node: Arc<Node>) {
     loop {
         stalls.block_while_stalled(&node);
         node.record_freeze_guard_heartbeat();
-        // An idle node without other members may tick slowly, because its freeze guard is off. A new member wakes the
-        // node before the guard is turned on.
+        // Heartbeats may be rare on an idle node without other members, because its freeze guard is off. When a member
+        // joins, the node is woken before the guard is turned on.
         if node.activity.is_idle() && !node.cluster.routing.is_clustered() {
             ticks.tick().await;
         } else {

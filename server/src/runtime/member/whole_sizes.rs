@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use rondache_node::Node;
 use rondache_store::{DATABASES, SHARDS};
 
-/// A whole database's size is gossiped again when it has changed by `maxmemory` divided by this. Each announcement may
-/// move slots.
+/// A whole database's size is gossiped again only when it has changed by more than `maxmemory` divided by this. The
+/// step is large because each announcement may move slots.
 const REANNOUNCE_MAXMEMORY_DIVISOR: u64 = 12;
 /// How long the measurement waits for shards that commands have locked.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(2);

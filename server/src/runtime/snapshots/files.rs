@@ -76,8 +76,8 @@ pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.snapshots.file_name)
 }
 
-/// The path of `rondache-PORT.extension`. `None`: the node keeps no such files. Without a configured `dir`, a node
-/// keeps them only if its `.run` file already exists, so that existing files stay up to date.
+/// The path of `rondache-PORT.extension`. `None`: the node keeps no such files. It keeps them if `dir` is configured.
+/// It also does if an earlier start has left a `.run` file, so that the files of that start stay up to date.
 fn node_file_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     let path = Path::new(&settings.dir).join(saved::file_name(port));
@@ -105,7 +105,8 @@ pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
     for path in snapshots_of_other_ports(settings) {
         tracing::warn!("{} is not loaded: it is for a node with another port", path.display());
     }
-    // Retry only briefly: another node holds the exclusive lock for a moment, but another program may never release it.
+    // Retry, because another starting node may hold the exclusive lock for a moment. Give up soon, because another
+    // program may hold it forever.
     let is_locked = |_| dir.try_lock_shared().inspect_err(|_| std::thread::sleep(LOCK_PAUSE)).is_ok();
     (0..LOCK_ATTEMPTS).any(is_locked).then_some(dir)
 }

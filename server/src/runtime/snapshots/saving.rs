@@ -39,12 +39,12 @@ use super::{
 const SAVE_POINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failure, the next automatic save begins at least this long after the failed one began, as in Redis.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// From the start of one save to the next automatic one, at least the save's duration times this factor must pass. So
+/// The next automatic save starts no earlier than this many times the last save's duration after that save's start. So
 /// the disk is mostly idle.
 const SAVE_INTERVAL_TO_DURATION_RATIO: u32 = 4;
 /// About this many bytes of a snapshot are buffered for one write to the file.
 const WRITE_LEN: usize = 128 * 1024;
-/// The file is synced after this many bytes. Dirty pages count against a container's memory limit.
+/// The file is synced after this many bytes, because unsynced pages count against a container's memory limit.
 const BYTES_PER_FSYNC: usize = 32 * 1024 * 1024;
 /// The time between two lines of progress in the log.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -180,8 +180,8 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
         }
     };
     let _alone = snapshots.recording.lock();
-    // If another node with the same `dir` and port has written the `.run` file, delete the snapshot. Check only now,
-    // because that node may have started during the save.
+    // If another node with the same `dir` and port has written the `.run` file, delete the snapshot: the two nodes use
+    // the same file names. Check only now, because that node may have started during the save.
     let known = [me, snapshots.state.lock().run_at_start].map(|run| run.map(|run| run.generation));
     if me.and(LastRun::read_recorded_run(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
         tracing::warn!(

@@ -19,7 +19,8 @@ use crate::simulation::{
     world::{Faults, Guarantee, Options, Workload},
 };
 
-/// Clients write multiples of this, so that a value still identifies its write after fewer than this many increments.
+/// Clients write multiples of this. So `value / VALUE_STEP` still identifies the write after later INCRs, as long as
+/// there are fewer than this many.
 const VALUE_STEP: i64 = 1000;
 /// How stale a read from a replica may be. A replica whose stream has broken serves old values until it reconnects, or
 /// its owner drops it.
@@ -311,8 +312,8 @@ impl History {
         let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
         let has_made_it = |action: Action| match action {
             Action::Write(value) => found == Some(value),
-            // An increment may explain any value that was read: its first attempt, which a failover undid, may have
-            // produced a different value than its retry.
+            // Any value that was read may stem from an increment. A failover may have undone the increment's first
+            // attempt, whose result can differ from the one that the retry returned.
             Action::Increment(_) | Action::IncrementUnseen => found.is_some(),
             Action::Delete(_) | Action::DeleteUnseen => found.is_none(),
             Action::Read(_) => false,

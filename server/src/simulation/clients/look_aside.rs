@@ -41,7 +41,8 @@ struct OriginRow {
 #[derive(Default)]
 pub(in crate::simulation) struct LookAside {
     pub(in crate::simulation) is_writing: bool,
-    /// Whether loads may take longer than `WAIT`, and writers may SET. Both allow several loads of a key at a time.
+    /// Whether loads may take longer than `WAIT`, and writers may SET. In both cases several clients may load a key at
+    /// once.
     pub(in crate::simulation) allows_concurrent_loads: bool,
     /// The longest time that a GET may take.
     pub(in crate::simulation) read_ms_max: u64,

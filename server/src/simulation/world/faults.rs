@@ -84,8 +84,9 @@ impl Faults {
         }
     }
 
-    /// Whether a partition may have cut off a replica together with its owner. That replica may hold a write that was
-    /// never confirmed. It cannot know that, and reports the key as replaced, so the key may get deleted.
+    /// Whether a partition may have cut off a replica together with its owner. The replica may then have a write that
+    /// the client never got confirmed. The replica cannot know that. When the partition heals, it reports the key as
+    /// replaced, so the other side may delete the key.
     pub(in crate::simulation) fn may_isolate_replica_with_owner(&self, options: &Options) -> bool {
         options.replicas > 1 && self.has_cut && self.faulty.len() > 1
     }
@@ -95,8 +96,8 @@ impl Faults {
         self.first_ms.is_none_or(|first_ms| at_ms + REPLICATION_LAG_MS_MAX < first_ms)
     }
 
-    /// Whether a node was killed so soon after a write that a frozen replica, which lacks the write but still counts as
-    /// in sync, may have become the owner.
+    /// Whether a failover may have promoted a replica that lacks the write at `write_ms`. A frozen replica misses
+    /// writes, but counts as in sync for a while. It can be promoted if a node is killed during that time.
     pub(super) fn may_promote_replica_missing_write(&self, write_ms: u64) -> bool {
         !self.killed.is_empty() && self.killed_ms <= write_ms + UNDETECTED_FREEZE_MS_MAX
     }

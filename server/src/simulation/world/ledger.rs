@@ -9,8 +9,8 @@ use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use super::{Guarantee, STEP_MS, World};
 use crate::simulation::{clients::hash_tag_of, node::SimNode};
 
-/// The database of the canary keys. The clients use database 0. If that is a whole database, slot 0 holds both the
-/// clients' keys and canary keys.
+/// The database of the canary keys: keys that are written once and changed at most once, to detect lost keys and old
+/// values. The clients use database 0. If that is a whole database, slot 0 holds their keys and canary keys.
 const DB: usize = 1;
 const KEYS: usize = 150;
 /// The mean time between two commands that delete or overwrite a canary key.

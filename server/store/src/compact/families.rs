@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::train::train;
 use crate::compressed::{Context, Dictionary, Encoder, Totals};
 
-/// The approximate memory that a family with a dictionary needs.
+/// The approximate memory that a family with a dictionary needs. For families see `FamilyId`.
 const MEMORY_BYTES_PER_FAMILY: u64 = 640 * 1024;
 /// Per-prefix dictionaries may use the memory limit divided by this. The two fallback dictionaries do not count.
 const DICTIONARY_MEMORY_DIVISOR: u64 = 64;
@@ -38,7 +38,7 @@ const TRAINING_SAMPLE_BYTES_MAX: usize = 768 * 1024;
 const TRAINING_SAMPLE_BYTES_MIN: usize = 96 * 1024;
 /// The maximum number of bytes that one string contributes to a sample.
 const SAMPLED_BYTES_PER_STRING_MAX: usize = 8 * 1024;
-/// One in this many pieces is held out from training, to evaluate the new dictionary.
+/// One in this many sampled strings is not used for training, but to test the new dictionary.
 const HOLD_OUT_EVERY: usize = 4;
 
 /// A string stays plain if it compresses to more than this percentage of its length. Base64 compresses to 75 %.
@@ -179,8 +179,8 @@ impl CompressionFamilies {
         let belongs = |name: FamilyId| name == chosen || self.own_or_shared_family(name) == chosen;
         let pieces = sample.pieces.iter().filter(|(name, _)| belongs(*name)).map(|(_, at)| &sample.bytes[at.clone()]);
         let pieces: Vec<&[u8]> = pieces.collect();
-        // Do not train while too many replaced dictionaries are still in use. The walk will soon recompress the strings
-        // of the oldest.
+        // Do not train while too many replaced dictionaries are still in use. The compactor will soon recompress the
+        // strings that use the oldest ones, which frees these dictionaries.
         let may_train = self.replaced.len() < 2 * families_max && looks_compressible(&pieces);
         let for_training =
             pieces.iter().enumerate().filter(|(at, _)| at % HOLD_OUT_EVERY != 0).map(|(_, piece)| *piece);
@@ -194,8 +194,8 @@ impl CompressionFamilies {
         };
         let family = self.families.entry(chosen).or_default();
         let (old_len, new_len) = (len_with(&family.encoder), len_with(&new));
-        // Keep the dictionary even if only some strings compress well. It is enough that those strings make up an
-        // eighth of the held-out bytes.
+        // Adopt the new dictionary if it clearly beats the old one, and enough test strings compress well with it. An
+        // eighth of the test bytes is enough, so that a family with mixed contents gets a dictionary, too.
         let is_better = new_len * 100 <= old_len * IMPROVED_SIZE_PERCENT_MAX
             && new.as_ref().is_some_and(|new| compressible_bytes(new, context, trial()) * 8 >= plain_len);
         family.expected_percent = (if is_better { new_len } else { old_len } * 115).div_ceil(plain_len);
@@ -209,8 +209,8 @@ impl CompressionFamilies {
         is_better
     }
 
-    /// Returns the family with the most bytes in the sample. Below `families_max`, a key prefix with enough bytes
-    /// becomes a family of its own instead of using the shared dictionary.
+    /// Returns the family with the most bytes in the sample. While there are fewer than `families_max` families, a key
+    /// prefix with enough bytes becomes a family of its own instead of using the shared dictionary.
     fn choose_family_to_train(&self, sample: &TrainingSample, families_max: usize) -> Option<FamilyId> {
         let largest = |name_of: &dyn Fn(FamilyId) -> FamilyId| {
             let mut lens = BTreeMap::new();

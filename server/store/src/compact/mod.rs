@@ -57,11 +57,12 @@ use crate::{
 /// The shortest string that is compressed.
 const COMPRESSIBLE_LEN_MIN: usize = 128;
 
-/// Compaction divides the address space into this many interleaved stripes, and walks the store once for each.
+/// The address space is divided into this many interleaved parts (stripes). Compaction walks the store once for each,
+/// so that one stripe's pages become free before the next is touched.
 pub const ADDRESS_STRIPES: usize = 16;
 /// A stripe is the part of the address space that one pass compacts. It consists of one range of 2^17 bytes (128 KiB)
-/// in every 2 MiB, so it is a fair sample of the entries. A range is several times as long as the page runs in which
-/// the allocator keeps small blocks.
+/// in every 2 MiB, so it is a fair sample of the entries. A range is several times as long as the allocator's slabs
+/// (the groups of pages that hold small blocks), so most slabs lie in one stripe.
 const STRIPE_BITS: u32 = 17;
 /// The maximum number of buckets that one step examines.
 const STEP_BUCKETS: usize = 128;
@@ -158,7 +159,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Called by FLUSHALL for each shard, while that is locked. No dictionary from before is used again.
+    /// Called by FLUSHALL for each shard, while that shard is locked. Makes the compactor discard its dictionaries.
     pub(crate) fn note_flush(&self) {
         self.flushes.fetch_add(1, Relaxed);
     }

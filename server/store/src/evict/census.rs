@@ -18,8 +18,8 @@ use crate::{
 
 /// The per-shard counts of evictable keys (the census) are reused for this long.
 const CENSUS_AGE_MAX_MS: u64 = 100;
-/// A census (the cached counts of evictable keys) is renewed once a quarter of those keys may have been evicted. This
-/// is the lower bound for that number of uses, which matters if there are few keys.
+/// A census (the cached counts of evictable keys) may be reused once for every four keys that it has counted, since
+/// each use may evict one. If there are few keys, it may still be reused this many times.
 const USES_BEFORE_RECOUNT_MIN: usize = 32;
 /// The largest number of buckets that eviction examines while it holds a shard's lock once.
 pub(super) const BUCKETS_PER_LOCK_MAX: usize = 128;

@@ -103,8 +103,9 @@ impl Candidates<'static> {
         Self { scope: Scope::All, replica: None, keep: &EvictionExemptions { databases: 0, prefixes: Vec::new() } };
 }
 
-/// A part of the eviction state with a lock of its own. A key's hash selects the domain whose queues hold the key.
-/// Shard *s* is counted and swept by domain *s* mod [`LOCK_DOMAINS`].
+/// A part of the eviction state with a lock of its own. Keys and shards are assigned to domains independently. A key's
+/// hash selects the domain whose queues hold the key. Shard *s* belongs to domain *s* mod [`LOCK_DOMAINS`], which
+/// counts its entries and moves a clock hand over it.
 #[derive(Debug, Default)]
 struct EvictionDomain {
     /// Guards the queues. Lock order: after a shard. No other lock is taken while it is held.
@@ -161,7 +162,8 @@ impl Evictor {
     /// Lowers the entry count after keys were removed. Their records stay in the small queue until they reach its head.
     pub(super) fn note_keys_removed(&self, shard: usize, count: usize) {
         let entries = &self.domains[shard % LOCK_DOMAINS].entries;
-        // Saturating, because keys that existed before the evictor was turned on may be counted late.
+        // Saturate: while eviction is being turned on, a key may be removed before `set_evicting` has counted its
+        // shard.
         let _ = entries.fetch_update(Relaxed, Relaxed, |len| Some(len.saturating_sub(count)));
     }
 
@@ -192,8 +194,8 @@ impl Evictor {
         self.domain_of(hash).queues.lock().ghost.put(hash, self.entries() / LOCK_DOMAINS);
     }
 
-    /// The eviction domain that holds a key's small queue and ghost queue. It is chosen by bits of the hash that
-    /// neither the hash table nor the ghost queue uses.
+    /// The eviction domain whose small queue and ghost queue hold a key. It is chosen by bits of the hash that neither
+    /// the hash table nor the ghost queue uses.
     fn domain_of(&self, hash: u64) -> &EvictionDomain {
         &self.domains[(hash >> 24) as usize % LOCK_DOMAINS]
     }

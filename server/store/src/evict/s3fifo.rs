@@ -14,8 +14,8 @@ use crate::{
     table::Location,
 };
 
-/// Once the clock hand has spared this many keys of the main queue, it stops searching for a key with frequency zero.
-/// It evicts the least used key that it has seen in its current step.
+/// Limits the search in the main queue. The clock hand spares keys with a frequency above zero. After sparing this
+/// many, it evicts the least used key among the buckets of its current step.
 const SPARED_KEYS_MAX: usize = 128;
 /// The largest number of records of the small queue that one call examines.
 const SMALL_QUEUE_POPS_MAX: usize = 4096;

@@ -180,8 +180,9 @@ impl<'s> Keyspace<'s> {
             _ => false,
         };
         if is_empty && self.remove(key) {
-            // Avoid `notify_change`, which would record a deletion in the change list. When a partition heals, that
-            // record could delete the key on the other side, with the elements that were added there.
+            // Avoid `notify_change`, which would record a deletion in the change list. Suppose this node pops a list's
+            // last element during a partition, while the other side pushes more. When the partition heals, a recorded
+            // deletion could delete that side's list with the new elements.
             self.signal_modified(key);
             self.sample_change(key, EventClass::GENERIC, "del");
             self.publish_event(key, EventClass::GENERIC, "del");

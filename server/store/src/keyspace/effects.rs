@@ -51,8 +51,8 @@ impl<'s> Keyspace<'s> {
         }
         let kind = if self.command_context.client_id == 0 { ChangeKind::Lapse } else { kind };
         let (store, at_ms, db) = (self.store, self.change_time_ms(), self.command_context.db as u8);
-        // On an owner, add 1, because it advances the slot's sequence number only after the command. A replica has
-        // already advanced the number.
+        // The entry needs the sequence number of this change. An owner advances the slot's number only after the
+        // command, so add 1 there. A replica has already advanced the number.
         let is_uncounted = self.command_context.role == ExpiryRole::Owner;
         let shard = self.shard_mut(key.shard());
         let seq = shard.position(key.slot).seq + u64::from(is_uncounted);
@@ -203,8 +203,9 @@ impl<'s> Keyspace<'s> {
         (self.effects.pending, self.effects.wakes) = (pending, wakes);
     }
 
-    /// Stores the reply of a remote write that has changed nothing. Otherwise a retry would run it again, after later
-    /// writes of its pipeline: the DEL of a missing key would delete the value that the next command has set.
+    /// Stores the reply of a remote write that has changed nothing, so that a retry does not run it again. Suppose
+    /// `DEL k` finds no key, and the next command of the pipeline sets `k`. Running the DEL again would delete the new
+    /// value.
     pub fn remember_noop_write_reply(&mut self, slot: u16, reply: &[u8]) {
         let shard = usize::from(slot) % SHARDS;
         let Some(id) = self.command_context.write_id.filter(|_| self.holds(shard)) else { return };

@@ -111,8 +111,8 @@ impl Keyspace<'_> {
         work
     }
 
-    /// Records the invalidation as a flush, because a change list cannot hold a prefix. A node on the other side of a
-    /// partition may have more keys with the prefix.
+    /// Records the invalidation in the change lists, because a node on the other side of a partition may have more keys
+    /// with the prefix. A change list cannot hold a prefix, so it is recorded as a flush of the database.
     fn add_flush_to_change_lists(&mut self, shard: usize, slots: ShardSlots) {
         if !self.records_effects() || self.database().whole_slot().is_some() {
             return;

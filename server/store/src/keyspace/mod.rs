@@ -584,8 +584,8 @@ impl<'s> Keyspace<'s> {
         self.publish_event(key, class, event);
     }
 
-    /// Reports a change that no client caused, such as an expiry or an eviction. Clears the client id meanwhile, so
-    /// that the current client gets a tracking invalidation even with NOLOOP.
+    /// Reports a change that no client caused, such as an expiry or an eviction. It is reported with client id 0.
+    /// Otherwise it would count as the current client's own change, for which NOLOOP suppresses the invalidation.
     pub(crate) fn notify_background_change(&mut self, key: &Key<'_>, class: EventClass, event: &str) {
         let met_by = std::mem::take(&mut self.command_context.client_id);
         self.notify_change(key, class, event);
@@ -687,8 +687,9 @@ impl<'s> Keyspace<'s> {
     }
 }
 
-/// Classifies a keyspace event for the change list, by what it does to the key's earlier string or hash. `expired`
-/// during a client's command means that the client set a deadline in the past.
+/// Classifies a keyspace event for the change list: whether it replaces the key's value, edits a part of a string or
+/// hash, or only touches the key. `expired` counts as `Replace` for the case that a client has set a deadline in the
+/// past. For a normal expiry, `add_to_change_list` records a `Lapse` instead.
 #[inline]
 fn change_kind_of_event(event: &str) -> ChangeKind {
     match event {

@@ -185,8 +185,9 @@ impl<'s> Keyspace<'s> {
             && self.peek_including_expired(key).is_some_and(|entry| is_late(entry) && !self.is_past_stale_period(entry))
     }
 
-    /// Records that a command such as EXISTS has reported the key as present, so that the next GET is not given nil to
-    /// trigger a reload. Returns whether a GET could otherwise get nil: the value may be outdated, or is nearly due.
+    /// Records that a command such as EXISTS has reported the key as present. The client then expects its GET to return
+    /// a value, so the shield must not reply nil to trigger a reload. Returns whether the shield might have done so,
+    /// because the value may be outdated or is nearly due.
     pub fn note_existence_shown(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
         let soon = self.key_state_at(key, &rule.options, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
@@ -197,9 +198,9 @@ impl<'s> Keyspace<'s> {
         may_be_hidden
     }
 
-    /// Called when a GET has returned a stale value. Expires the key if its TTL ended at least one `LEASE` ago and no
-    /// client is reloading it. This is for clients that send EXISTS before each GET: they never get a lease, and reload
-    /// only a missing key.
+    /// Called when a GET has returned a stale value. A client that sends EXISTS before each GET never gets the nil that
+    /// triggers a reload: it reloads only a missing key. So this expires the key if its existence was just reported,
+    /// its TTL ended at least one `LEASE` ago, and no client is reloading it.
     pub fn expire_if_never_loaded(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         let stale_ms =
@@ -338,8 +339,8 @@ impl<'s> Keyspace<'s> {
         self.lookups.has_missed.take()
     }
 
-    /// Records a miss that granted no lease. The shield must know of it, because the client may load and store the
-    /// value anyway. `is_get` means that the read was a GET in a transaction or a script.
+    /// Records a miss for which the client got no lease. The client may load and store the value anyway, so the shield
+    /// must expect its write. `is_get` means that the read was a GET in a transaction or a script.
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         match self.load_record_or_insert(key, rule) {
@@ -436,8 +437,8 @@ impl<'s> Keyspace<'s> {
         old.is_some_and(|old| old.equals(value))
     }
 
-    /// Returns the TTL and marks for a value. With `doubt_ms` above 0 the value may be outdated, and its TTL is
-    /// shortened. Otherwise the TTL stays, and the value is marked if the TTL is too short for an early refresh.
+    /// Returns the TTL and shield flags to store with a value. With `doubt_ms` above 0 the value may be outdated, and
+    /// its TTL is shortened. Otherwise the TTL stays. A TTL too short for an early refresh gets `Marks::BRIEF`.
     fn shielded_ttl(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> ShieldedTtl {
         let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
         if doubt_ms > 0 {
@@ -471,8 +472,9 @@ impl<'s> Keyspace<'s> {
         self.append_standalone_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
     }
 
-    /// For how many more ms loaded values count as possibly outdated, because the shard may have missed a change.
-    /// Returns at least 1 if that period of doubt covered `began`, the start of the load, even if it is over now.
+    /// For how many more ms a loaded value counts as possibly outdated, because the shard may have missed a change that
+    /// a lagging origin does not show yet. A load that `began` during that period may have read the old value, so the
+    /// result for it is at least 1 even if the period is over now.
     fn untracked_change_doubt_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
         let [then_ms, left_ms] =
@@ -565,8 +567,9 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// If a lease is free, marks the key that has waited longest for one as ready to be served. Call it again after
-    /// serving that key: its clients may be gone or may have their value, and then the lease is still free.
+    /// If the `LOADS` limit allows another load, marks the key that has waited longest for a lease as ready to be
+    /// served. Call it again after serving that key: its clients may have left or got their value, and then none of
+    /// them has taken the lease.
     pub fn offer_free_lease(&mut self) {
         let Some(rule) = self.shield.offering_rule else { return };
         let share = self.store.local_share_of_limit(rule.options.loads_max);

@@ -145,7 +145,7 @@ impl Snapshot<'_> {
     }
 
     /// Moves into `empty` the old values of keys that were changed before the snapshot reached them. Does nothing while
-    /// a large collection is only partly saved.
+    /// a large collection is only partly saved, because no other record may come between its pieces.
     pub fn take_saved_old_values(&self, empty: &mut RecordBuffer) {
         if !self.is_inside_value {
             std::mem::swap(&mut *self.store.snapshot.ahead.lock(), empty);

@@ -135,7 +135,8 @@ pub enum RestoreError {
     /// The checksum is right, but the value is malformed or has an unknown type.
     #[error("ERR Bad data format")]
     Format,
-    /// The decompressed value exceeds a lowered [`RestoreChecks::expanded_len_max`]. The field is that limit.
+    /// The decompressed value exceeds [`RestoreChecks::expanded_len_max`], which the caller has set below its default.
+    /// The field is that limit.
     #[error("the payload has more than {0} bytes when it is decompressed")]
     TooLarge(usize),
 }
@@ -146,7 +147,8 @@ pub fn dump(value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
     encode_payload(value, Format::Valkey, VERSION, now_ms)
 }
 
-/// As [`dump`], for the RESTORE of another server: in its format, and with the earliest version that has the type.
+/// As [`dump`], for RESTORE on another server. Uses that server's format, and labels the payload with the oldest RDB
+/// version that supports the value's type, but at least with that of Redis 5.
 #[must_use]
 pub fn dump_in_format(format: Format, value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
     encode_payload(value, format, VERSION_OF_PLAIN_TYPES, now_ms)
@@ -246,8 +248,8 @@ fn checked_body(payload: &[u8], checks: RestoreChecks) -> Result<(&[u8], Format)
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
     let format = Format::of_version(u16::from_le_bytes(*version));
-    // Even without the version check, refuse a payload of an unknown version if Redis 7.2 does not have its type byte.
-    // In an unknown version, such a byte may mean anything.
+    // Without the version check, accept an unknown version only for the type bytes that Redis 7.2 has. A higher type
+    // byte may mean anything in an unknown version.
     if format.is_none() && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {
         return Err(RestoreError::Footer);
     }

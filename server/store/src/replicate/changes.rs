@@ -103,8 +103,9 @@ impl SharedChangeListState {
         self.capacity.load(Relaxed) * size_of::<ChangeEntry>()
     }
 
-    /// Records that replicas have confirmed a write. Returns `false` if its client must not get the reply, because this
-    /// node has reported the write to a competing owner as unconfirmed.
+    /// Records that replicas have confirmed a write. Returns `false` if the confirmation comes too late: this node has
+    /// yielded the slot to a competing owner, and reported the write as unconfirmed. The write's client must then not
+    /// get the reply.
     pub fn try_confirm_write(&self, written: WrittenSlot) -> bool {
         let raise = |known: u64| (known < written.at.seq).then_some(written.at.seq);
         let known = self.confirmed[usize::from(written.slot)].fetch_update(Relaxed, Relaxed, raise);
@@ -174,8 +175,8 @@ impl Shard {
         let may_grow = capacity + more <= CHANGE_LIST_CAPACITY_MAX
             && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
         if capacity > 0 && !may_grow {
-            // The longest lists come from one busy slot. If such a list has too many distinct keys, skip the slow
-            // removal of duplicates: the list must be truncated anyway.
+            // Removing duplicates is slow, and the longest lists come from one busy slot. So skip it for a list of one
+            // slot that has too many distinct keys: that list must be truncated anyway.
             let has_several_slots = slots.changes.iter().any(|change| change.slot != slots.changes[0].slot);
             if has_several_slots || has_room(distinct_keys_at_least(&slots.changes)) {
                 dedup_changes(&mut slots.changes);
@@ -195,9 +196,10 @@ impl Shard {
 
     /// The slot's latest changes of the wanted kinds, at most about `len_max`.
     ///
-    /// Some single-key changes must delete no key on another node, so they are omitted or reported as `Kind::Touch`.
-    /// These are changes in a whole database, and writes that still awaited their replicas when this node yielded the
-    /// slot. Such writes are never confirmed to their clients.
+    /// Another node deletes the keys that these changes outdate. Two groups of single-key changes must not cause that,
+    /// so they are omitted or reported as `Kind::Touch`. The first are changes in a whole database. The second are
+    /// writes that still awaited their replicas when this node yielded the slot to a competing owner. Those writes are
+    /// never confirmed to their clients.
     fn changes_of(
         &mut self,
         slot: u16,
@@ -390,8 +392,8 @@ impl SlotControl<'_> {
         self.confirmed_seq().load(Relaxed) & SEALED_BIT != 0
     }
 
-    /// Counts all effects so far as confirmed to clients, because the former owner may have replied. Clears
-    /// `SEALED_BIT`.
+    /// Call when this node takes the slot over. Counts all effects so far as confirmed to clients, because the former
+    /// owner may have replied to those writes. Clears `SEALED_BIT`.
     pub(super) fn confirm_all_effects(&mut self) {
         let seq = self.position().seq;
         self.confirmed_seq().store(seq, Relaxed);
@@ -445,9 +447,10 @@ impl SlotControl<'_> {
         self.merge_peer_changes(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
     }
 
-    /// Appends a no-op effect if the change list has entries beyond the slot's sequence number. Writes without an
-    /// effect, such as HDEL of a missing field, leave such entries. A replica that inherits them would otherwise report
-    /// them later as changes that the owner has missed, and the owner would delete their keys.
+    /// Appends a no-op effect if the change list has entries beyond the slot's sequence number. Suppose a client sends
+    /// HDEL of a missing field. It is listed under the next sequence number, but has no effect that advances the slot
+    /// to that number. A replica that inherits the entry would later report it as a change that the owner has missed,
+    /// and the owner would delete the key.
     pub(super) fn advance_past_listed_changes(&mut self, now_ms: u64) {
         let (slot, seq) = (self.slot, self.position().seq);
         let mut listed = self.shard.slots.iter().flat_map(|slots| &slots.changes);
@@ -480,12 +483,12 @@ impl SlotControl<'_> {
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
         let mut listed: Vec<ChangeEntry> = Vec::new();
-        // Do not adopt changes of keys that this node overwrote later. A replica that inherits the change list would
-        // report them as deletions that followed the overwrite.
+        // Suppose the peer changed a key, and this node overwrote that key later. Do not add the peer's change to this
+        // node's list. A replica that inherits the list would report it as a deletion that followed the overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         let missing = theirs.changes_missing_from(&mine).filter(counts).map(|change| (change, seq));
-        // If the peer has dropped the slot's data, also take its changes from before the two nodes diverged, as far as
-        // this node's list no longer covers them. A third node may still lack them.
+        // If the peer has dropped the slot's data, also copy its old changes: those from before the two nodes diverged
+        // that this node's list no longer reaches back to. A third node may still lack those changes.
         let forgotten_until = mine.fork_seq(theirs).min(theirs.is_without_data().then_some(mine.complete_from));
         let forgotten =
             theirs.changes.iter().map(|change| (change, change.seq)).filter(|(_, seq)| Some(*seq) <= forgotten_until);
@@ -515,7 +518,8 @@ impl SlotControl<'_> {
         listed.into_iter().for_each(|change| self.shard.add_to_change_list(change, &self.store.changes));
         self.confirmed_seq().fetch_max(seq, Relaxed);
         self.shard.append_effects(slot, &effects, None, self.wakes);
-        // Have the shield distrust running loads: the other node's clients may have invalidated their keys.
+        // Tell the shield that running loads may bring outdated values: the other node's clients may have invalidated
+        // the keys that are being loaded.
         self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
         effects.items().len()
     }

@@ -16,8 +16,9 @@ use crate::{
 /// The digest of a whole (single-slot) database covers a sample of about this many keys.
 const KEYS_PER_DIGEST: usize = 512;
 const DIGEST_STRING_LEN_MAX: usize = 4 * 1024 * 1024;
-/// A slot gets no digest if a spread database has more keys than this in its shard, because the digest reads them all
-/// under the lock. That takes a hash tag with very many keys, or more than 130 million keys on one node.
+/// A slot gets no digest if a database that is spread over slots has more keys than this in the slot's shard. The
+/// digest would read them all under the lock. Only a hash tag with very many keys, or more than 130 million keys on one
+/// node, reach this limit.
 const DIGEST_TABLE_LEN_MAX: usize = 128 * 1024;
 
 /// Keys that were removed from a shard. They are freed after the lock is released.

@@ -136,8 +136,8 @@ impl SlotControl<'_> {
         self.note_keys_lost();
     }
 
-    /// Records that keys were lost: advances the sequence number, and marks the change list as incomplete up to there.
-    /// A node with older data then needs a full copy instead of a partial resync.
+    /// Records that keys were dropped without an entry in the change list. Advances the sequence number, and marks the
+    /// list as incomplete up to there. A node with older data then needs a full copy instead of a partial resync.
     fn note_keys_lost(&mut self) {
         let state = self.state();
         state.at.seq += 1;
@@ -176,7 +176,8 @@ impl SlotControl<'_> {
         self.set_role(Role::Owner);
         self.shard.forget_deadline_bounds();
         if !was_owner {
-            // Tell the shield that loads it knows nothing of may be running: they began at the former owner.
+            // Clients may still be loading keys that they missed at the former owner. Tell the shield, which has no
+            // records of those loads.
             self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
         }
         for outgoing in replicas {
@@ -271,8 +272,8 @@ impl SlotControl<'_> {
         let mut keys: Vec<(u8, u32)> = differences.map(|(db, hash)| (db, (hash >> 32) as u32)).collect();
         keys.sort_unstable();
         keys.dedup();
-        // Start a new frame. The rejoining node may refuse earlier records of the slot, and a refusal identifies only
-        // the frame.
+        // Start a new frame. The rejoining node may still refuse earlier records of the slot, and a refusal names only
+        // the frame. If the resync began in that same frame, the refusal would cancel it.
         outgoing.close_frame();
         self.add_link(outgoing, Some(PartialCopy { from: theirs.at, keys, row }), now_ms)
     }
@@ -339,8 +340,10 @@ impl SlotControl<'_> {
     }
 
     /// Removes the replica on `to` after it refused a record in the frame at `position`, and returns it. `None`: there
-    /// is no such replica, or it was added after that frame. Also tells `to` to stop: the refusal may concern an
-    /// earlier copy of the slot in the same frame, so `to` may still be replicating.
+    /// is no such replica, or it was added after that frame.
+    ///
+    /// Also tells `to` to stop replicating. The frame may have held the refused record and then the start of a new copy
+    /// of the slot, which `to` has accepted.
     pub fn remove_refusing_replica(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
         let state = self.state();
         let at =

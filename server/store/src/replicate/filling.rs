@@ -98,8 +98,9 @@ pub enum FillStep {
 impl Shard {
     /// Decides what to send for the effects of one command or transaction to a replica that is still being filled.
     ///
-    /// This runs after the command, so a key's current value already includes all of its effects. If one effect has to
-    /// be replaced by current values, all are replaced. Otherwise the replica would apply some changes twice.
+    /// Suppose the replica has list `a`, but not yet list `b`. It cannot apply an LMOVE from `b` to `a`, so it gets the
+    /// current value of `a` instead. That value already includes all effects of the command or transaction. So the
+    /// other effects are replaced by current values, too. Otherwise the replica would apply some changes twice.
     ///
     /// If such a current value is a large collection, its key is queued again to be sent in pieces. Returns an action
     /// for each effect, and the keys whose pieces must follow at once.

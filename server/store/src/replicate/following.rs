@@ -54,9 +54,10 @@ impl Shard {
 
 impl SlotControl<'_> {
     /// Starts to receive a copy of the slot. A full copy deletes all of the slot's local keys, a partial resync only
-    /// those that differ. A replica accepts a full copy only if the sender is the known owner (`is_owners`). A node
-    /// with outdated data (`Role::Behind`) accepts only a partial resync, so that the owner sees that node's change
-    /// list first.
+    /// those that differ. A replica accepts a full copy only if the sender is the known owner (`is_owners`).
+    ///
+    /// A node with outdated data (`Role::Behind`) accepts only a partial resync. A full copy would erase its change
+    /// list, which the owner has to see first.
     pub fn on_fill_begin(&mut self, fill: &SlotCopyStart<'_>, is_owners: bool) -> Result<(), Refusal> {
         let (slot, state) = (self.slot, self.state());
         let may_begin = match (&fill.rejoin, state.role) {
@@ -152,8 +153,8 @@ impl SlotControl<'_> {
         (at, true)
     }
 
-    /// Stops replicating the slot if this node's data is at `epoch`. If the slot table lists this node as a replica,
-    /// stops only if `listed` is set. Returns whether it stopped.
+    /// Stops replicating the slot if this node's data is at `epoch`. Returns whether it stopped. `listed` says whether
+    /// to stop even if the slot table lists this node as a replica.
     pub fn stop_replicating_epoch(&mut self, epoch: u64, listed: bool) -> bool {
         let state = self.state();
         state.at.epoch == epoch && (listed || !state.is_listed) && self.stop_replicating(false).1

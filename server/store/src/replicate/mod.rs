@@ -103,9 +103,9 @@ pub(crate) struct LinkExtras {
     deferred: pieces::DeferredKeys,
 }
 
-/// Tracks up to which sequence number a replica has the slot's effects, for WAIT. Acknowledgements do not show that:
-/// they contain stream positions, not sequence numbers. Waiting until all effects are acknowledged would not work,
-/// because that never happens in a constantly written slot.
+/// Tracks, for WAIT, up to which sequence number a replica has the slot's effects. An acknowledgement names only a
+/// stream position, so a checkpoint (`next`) pairs a position with a sequence number. WAIT cannot simply wait until all
+/// effects are acknowledged: in a constantly written slot that never happens.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AckProgress {
     /// The replica has the slot's effects up to this one.
@@ -155,8 +155,8 @@ pub(crate) struct SlotState {
     pub(crate) role: Role,
     /// Whether the slot table has listed this node as a replica since it became one.
     pub(crate) is_listed: bool,
-    /// Whether this node's ownership is provisional. It may then have to return the slot to its former owner, which
-    /// does not know the present replicas, so they do not count towards acknowledgements.
+    /// Whether this node's ownership is provisional. Its replicas then do not count towards acknowledgements: the slot
+    /// may have to go back to its former owner, which does not know these replicas.
     pub(crate) is_provisional: bool,
     /// Whether an overwrite or a deletion has ever aged out of the change list.
     has_dropped_changes: bool,
@@ -229,8 +229,8 @@ impl SlotState {
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
-        // A write of an older epoch is known to be present only if the change list reaches back to it. Keys that were
-        // written up to `changes_complete_after` may have been lost.
+        // Keys may have been dropped since an older epoch, and `note_keys_lost` then raises `changes_complete_after`.
+        // So a write of an older epoch is known to be present only if it came after that number.
         written.epoch == self.at.epoch
             || written.seq > self.changes_complete_after && self.history().epoch_ends(self.at.seq).any(is_in)
     }

@@ -32,9 +32,10 @@ use crate::{
     types::{hash::Hash, limits::EncodingLimits, list::List, set::Set, stream::Node, zset::ZSet},
 };
 
-/// The effects that copy a large collection are backdated by this much. Until the copy is complete, the key has a
-/// deadline just after the backdated time: clients see the key as expired, but the effects still apply to it. The
-/// amount is exactly one wrap-around of the access clock, so the key still counts as recently used.
+/// Clients must not see a half-copied collection. So until its last piece, the key has a deadline in the past, and
+/// looks expired. The effects that carry the pieces are backdated by this much, to just before that deadline, so they
+/// still apply to the key. The amount is exactly one wrap-around of the access clock, so the key still counts as
+/// recently used.
 const EFFECT_BACKDATING_MS: u64 = (ACCESS_MAX as u64 + 1) * 1000;
 
 /// A database, and a key in it.

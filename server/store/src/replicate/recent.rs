@@ -18,9 +18,9 @@ const REPLY_BYTES_PER_SHARD_MAX: usize = 128 * 1024;
 /// The slot number that marks a remembered write as invalid.
 const NO_SLOT: u16 = u16::MAX;
 
-/// An id with this origin is a marker for a new replica, not a write. Its number is the age in ms of the newest write
-/// that the owner has forgotten. The marker looks like a write because version 0.1 rejects unknown record types; that
-/// version just stores it.
+/// A `WriteId` with this `origin` is not a write. It tells a new replica how far back the owner remembers writes: its
+/// `number` is the age in ms of the newest forgotten write. This marker is sent as a write because nodes of version 0.1
+/// reject unknown record types. They just store it.
 const FORGOTTEN_ORIGIN: u64 = u64::MAX;
 
 /// Whether the earlier attempt of a retried write was executed.

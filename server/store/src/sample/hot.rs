@@ -29,7 +29,8 @@ pub struct HotKey {
 struct Counter {
     id: KeyId,
     name: Box<[u8]>,
-    /// The count taken over from the keys that used this counter before: Space-Saving's error bound.
+    /// A new key takes over the lowest counter. This is that counter's total at the time: an upper bound for the key's
+    /// earlier reads, which were not counted.
     inherited: u64,
     reads: u64,
     samples: u32,

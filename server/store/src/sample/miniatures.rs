@@ -102,8 +102,8 @@ struct SampledKeyRecord {
     ttl_ms: u32,
     /// The deadline in the real cache.
     deadline_ms: u32,
-    /// For each simulated cache: the key's deadline while that cache holds it, or its position in the ghost queue after
-    /// eviction.
+    /// For each simulated cache: the key's deadline while that cache holds it. After eviction: the key's position in
+    /// the ghost queue, where S3-FIFO remembers recently evicted keys.
     times: [u32; SIMULATED_SIZES],
     frequencies: [u8; SIMULATED_SIZES],
     /// Bit sets of the miniatures that hold the key, that have it in their main queue, and that have it in their ghost
@@ -115,8 +115,8 @@ struct SampledKeyRecord {
     /// reaches the head.
     in_small: MiniatureMask,
     in_main: MiniatureMask,
-    /// The simulated caches to which the key's next write applies. After a miss in the real cache that write is a load,
-    /// so it applies only to the simulated caches that missed too.
+    /// The simulated caches to which the key's next write applies. After a miss in the real cache, the client loads and
+    /// stores the key. A simulated cache that had a hit would not have caused that write, so it is left out.
     loading: MiniatureMask,
     family: u8,
     /// Why the key is missing even from the simulated cache of unlimited size.
@@ -494,8 +494,9 @@ impl Miniatures {
         !self.policy.is_volatile_only || self.records[at].ttl_ms != 0
     }
 
-    /// Moves a key to the main queue, unless it cannot be evicted. Under S3-FIFO it gets a random position, because its
-    /// distance from the clock hand in the real table is random too. Otherwise it goes to the end.
+    /// Moves a key to the main queue, unless it cannot be evicted. Under S3-FIFO it gets a random position. That mimics
+    /// the real cache, where a promoted key lies at a random distance from eviction's clock hand. Under other policies
+    /// the key goes to the end.
     fn promote(&mut self, at: usize, size: usize) {
         let is_evictable = self.is_evictable(at);
         let (record, main, bit) = (&mut self.records[at], &mut self.sizes[size].main, 1 << size);

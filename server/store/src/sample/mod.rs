@@ -268,7 +268,8 @@ fn size_and_deadline(entry: EntryRef<'_>) -> SizeAndDeadline {
 }
 
 impl Keyspace<'_> {
-    /// Records a read if it or its key is sampled. `count` is the keyspace's read counter plus a random offset.
+    /// Records a read if it is in the sample of reads, or its key is in the sample of keys. `count` decides the former:
+    /// it is the keyspace's read counter plus a random offset.
     #[inline]
     pub(crate) fn sample_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, count: u64) {
         let sampler = &self.store().sampler;
@@ -281,8 +282,8 @@ impl Keyspace<'_> {
     /// Records a miss for the detection of stampedes, and in the samples if the read or its key is sampled.
     pub(crate) fn sample_miss(&self, key: &Key<'_>, touch: bool, count: u64) {
         let is_repeated = self.store().latest_miss(key).note_miss(key.hash, self.now_ms());
-        // Skip a repeated miss of a protected key: that client waits for the first client's load, and is counted when
-        // it reads again.
+        // Do not sample a protected key's miss if the key was just missed before. This client waits for the first
+        // client's load and then reads again, and that read is counted.
         if !(is_repeated && self.is_protected(key)) {
             self.sample_read(key, None, touch, count);
         }

@@ -26,8 +26,8 @@ pub(crate) const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
 /// connections, because a pool may send the GET on another one.
 pub const EXISTENCE_SHOWN_GRACE_MS: u32 = 500;
 
-/// How long the lease holder's own repeated read waits for the value, if no other connection has asked for the key
-/// (ms). It is short, because a lone client would wait for its own load. With a connection pool, another connection
+/// How long a read waits for the value if its own connection holds the lease, and no other connection has asked for the
+/// key (ms). It is short, because a lone client would be waiting for itself. With a connection pool, another connection
 /// asks within this time, and the normal `WAIT` applies.
 pub const LONE_HOLDER_WAIT_MS: u32 = 25;
 
@@ -123,8 +123,8 @@ pub struct LoadRecord {
     holder: u32,
     /// Begins at random, and grows with every write of the key. A token is valid while it has this version.
     version: u32,
-    /// If one or more leases in a row have expired without a value: the time from the grant of the first such lease to
-    /// the grant of the latest lease (ms). Otherwise 0.
+    /// How long clients have tried in vain to load the key (ms): from the first of a series of leases that expired
+    /// without a value, to the grant of the latest lease. 0 if there is no such series.
     fruitless_ms: u16,
     /// When the lease holder's own repeated read stops waiting, in ms after `leased_at`. 0: it has not waited.
     holder_wait_ends_ms: u16,
@@ -293,9 +293,11 @@ impl LoadRecord {
         if wait_ms == 0 { ReadVerdict::Nil } else { ReadVerdict::Wait(wait_ms) }
     }
 
-    /// Whether this is the lease holder's second read. That read gets nil again, because some libraries (Spring) read
-    /// twice before they load. On a shared connection the second read may be another caller's, and the nil then causes
-    /// a duplicate load. To avoid that risk, returns `false` if the value may be outdated, or if the previous lease
+    /// Whether this is the lease holder's second read, which gets nil again. Some libraries (Spring) read twice before
+    /// they load.
+    ///
+    /// On a shared connection the second read may be another caller's, and the nil then causes a duplicate load. So
+    /// this returns `false` where a duplicate load does harm: if the value may be outdated, or if the previous lease
     /// expired without a value (the origin may be down).
     fn is_holders_second_read(&self, found: KeyState, reader: Reader) -> bool {
         self.is_held_by(reader)
@@ -313,10 +315,11 @@ impl LoadRecord {
         self.is_leased(lease_ms.saturating_mul(4), now) && !self.is_leased(lease_ms, now)
     }
 
-    /// Returns how long a missing key is worth waiting for (ms), and records whether other connections want the key.
-    /// FETCH waits until the lease expires. A plain (GET) client never reports that the origin has no value, so a SET
-    /// may never come. Plain reads therefore stop waiting at most `WAIT` after the lease was granted, and do not wait
-    /// at all after a lease that brought no value.
+    /// Returns how long a read should wait for a missing key (ms), and records whether other connections want the key.
+    ///
+    /// FETCH waits until the lease expires. GET waits at most until `WAIT` after the lease was granted, and not at all
+    /// if the previous lease brought no value. The reason: a GET client that finds nothing at the origin does not
+    /// report that, so its SET may never come.
     fn useful_wait_ms(&mut self, reader: Reader, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
             // No lease is running, so the client is queued under the rule's `LOADS` limit.
@@ -406,9 +409,9 @@ impl LoadRecord {
         self.version = self.version.wrapping_add(1);
     }
 
-    /// Records a SET: ends the lease, and invalidates all tokens. A SET that completes no load means that the origin
-    /// was updated, so running loads may bring an outdated value. The exception is a SET of the value that the key
-    /// already has (`is_same`).
+    /// Records a SET: ends the lease, and invalidates all tokens. If no load was waiting for the SET, the shield
+    /// assumes that its client has changed the origin, so running loads may bring an outdated value. It does not assume
+    /// that if the key already has this value (`is_same`).
     pub(crate) fn record_set(&mut self, is_same: bool, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         // For blocked clients, `nil_at` and `outdated_nil_at` lie in the future, at the end of the wait. Move both back
         // to now: those clients get this value instead of nil, and will not load.
@@ -416,17 +419,17 @@ impl LoadRecord {
         self.outdated_nil_at = self.outdated_nil_at.earlier_of(now);
         let load_ms = match self.lease() {
             Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
-            // If earlier leases timed out, also take a load time from a SET without a lease. The SET that ended the
-            // last lease may have come from an older load, which made the load time look too short. The later SETs show
-            // the real duration.
+            // Suppose loads take longer than `LEASE`. A slow load's SET then ends a later client's lease, and the
+            // measured load time is too short. So if leases have timed out, also measure the SETs that follow without a
+            // lease. They show the real duration.
             None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil_at).min(self.fruitless_ms.into())),
         };
         if !self.expects_set(times.lease_ms, now) && !is_same {
             // No load is waiting for this SET, and it stores another value. Treat it as an update of the origin.
             self.note_change(times, now);
         } else if times.lag_ms > 0 && !self.expects_set(times.lease_ms, now) {
-            // Restart the `LAG` period although the value is the same. The previous SET may have been an update, which
-            // the next load from a lagging origin could still miss.
+            // Restart the `LAG` period although the value is the same. The previous SET, which stored this value, may
+            // have come from a change of the origin. A lagging origin could still give the next load the old value.
             self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         }
         self.invalidate_tokens();
@@ -453,9 +456,9 @@ impl LoadRecord {
         if self.change_visible_at.is_after(now) { self.change_visible_at.since_ms(now) } else { 0 }
     }
 
-    /// Records a write of a hash, and ends the lease. A load may take several writes, so a second write is not taken as
-    /// an update of the origin. The hash may be outdated only if it was deleted during a load, or a load began within
-    /// `LAG` after a change.
+    /// Records a write of a hash, and ends the lease. One load may store a hash with several writes, so unlike a second
+    /// SET, a second write does not count as a change of the origin. The hash may be outdated only if it was deleted
+    /// during a load, or a load began within `LAG` after a change.
     pub(crate) fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         let is_first = !self.flags.contains(LoadFlags::LOAD_ENDED) && self.leased_at.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.flags.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;

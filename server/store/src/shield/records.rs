@@ -138,8 +138,9 @@ impl LoadRecords {
             .max(self.untracked_change_doubt_ms(times, now))
     }
 
-    /// For how many more ms loaded values may be outdated, even with a valid token: until `LAG` plus `LEASE` after the
-    /// last change of keys that have no load record. 0 without a `LAG`.
+    /// Suppose a key without a load record has changed. For `LAG` the origin may still return its old value, and a load
+    /// that reads it may take another `LEASE`. Returns how much of that time is left (ms). Meanwhile loaded values may
+    /// be outdated, even with a valid token. 0 without a `LAG`.
     #[must_use]
     pub(crate) fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         let change = self.untracked_change_at.filter(|_| times.lag_ms > 0);
@@ -166,9 +167,9 @@ impl LoadRecords {
         !self.cleaned_at.is_within(self.lease_ms, now) && self.clean(now)
     }
 
-    /// Removes expired records, and unexpired ones if room is short. A half-full table drops cached absences and loads
-    /// that are older than their `LEASE`. A full table also drops the records that only wait for a `LAG` to pass.
-    /// Returns whether no state is left, so that the caller can drop `self`.
+    /// Removes the records that are no longer needed. If the table is at least half full, it also drops cached absences
+    /// and loads once they are older than `LEASE`. If the table is full, it also drops the records that only remember a
+    /// change until its `LAG` has passed. Returns whether no state is left, so that the caller can drop `self`.
     pub(crate) fn clean(&mut self, now: WrappingTime) -> bool {
         // Records older than a `LEASE` are still useful for late SETs and cached absences. Keep them only while the
         // table is less than half full, to leave room for new loads.

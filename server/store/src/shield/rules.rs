@@ -249,8 +249,9 @@ impl Rules {
 
 /// The index of the rule with the longest prefix of `key`.
 ///
-/// Everything that sorts between a prefix of the key and the key itself begins with that prefix, too. So the last rule
-/// that does not sort after the key is the match, or one of its parents is.
+/// The last rule that does not sort after the key is the match, or one of its parents is. That holds because all rules
+/// that sort between the match and the key begin with the match's prefix. For example, with the rules `a:` and `a:b:`,
+/// the search for `a:c` finds `a:b:`, and goes on to its parent `a:`.
 fn longest_match(rules: &[Rule], key: &[u8]) -> Option<usize> {
     let mut index = rules.partition_point(|rule| *rule.prefix <= *key).checked_sub(1)?;
     while !key.starts_with(&rules[index].prefix) {

@@ -39,8 +39,8 @@ pub struct RuleStats {
     /// The median and (in `slow_ms`) the 99th percentile of the load times. Commands read them without the lock.
     median_ms: AtomicU32,
     slow_ms: AtomicU32,
-    /// Guards the leases. Locked when a load begins or ends, and while a shard is locked. No other lock is taken
-    /// meanwhile.
+    /// Guards the leases. Locked when a load begins or ends. Lock order: after a shard. No other lock is taken while it
+    /// is held.
     loads: Mutex<Leases>,
 }
 
@@ -67,8 +67,8 @@ struct Leases {
 pub struct LoadPercentiles {
     /// The median load time.
     pub median_ms: u32,
-    /// The 99th percentile of the load times. With several loads, the slowest is always left out: a key that is missed,
-    /// and created much later, looks like a slow load.
+    /// The 99th percentile of the load times. With several loads, the slowest is always left out, because it may be no
+    /// load at all: if a client misses a key and the key is created much later, that looks like a slow load.
     pub slow_ms: u32,
 }
 
@@ -193,8 +193,8 @@ impl RuleStats {
     pub(crate) fn end_load(&self, lease: Lease, end: LoadEnd, lease_ms: u32, now: WrappingTime) {
         let loads = &mut *self.loads.lock();
         loads.forget_expired(lease_ms, now);
-        // Remove the latest lease recorded at or before `lease.given`. The times may differ, because a key's second
-        // lease within one ms has its timestamp increased.
+        // Remove the latest lease recorded at or before `lease.given`. An exact match may not exist: if a key gets two
+        // leases within one ms, `give_lease` postdates the second one, but it is recorded here under the real time.
         let mut given = loads.given[usize::from(lease.has_token)].iter_mut().rev();
         if let Some((_, count)) = given.find(|(at, count)| !at.is_after(lease.given) && *count > 0) {
             *count -= 1;

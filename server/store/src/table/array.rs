@@ -32,7 +32,8 @@ use crate::{
 /// Load factors are fixed-point numbers, in which this value means 100 % full.
 const LOAD_FACTOR_SCALE: usize = 16 * crate::SHARDS;
 
-/// Up to this many entries are quick to probe, even if all have the same home bucket.
+/// A table with at most this many entries may shrink even if they crowd into a few buckets. So few are quick to probe,
+/// even if all have the same home bucket.
 const HARMLESS_CROWD_LEN_MAX: usize = 1024;
 
 /// The position of an entry. Valid until the next insertion or removal.
@@ -60,7 +61,8 @@ pub(crate) struct BucketArray {
     pub(super) seed: u64,
 }
 
-/// A table's number of buckets: `(4 + quarter) << doublings`. It fits into one byte next to the array's address.
+/// A table's number of buckets, encoded in one byte so that it fits next to the array's address. The sizes are 1 to 4,
+/// and then four steps per doubling: 4, 5, 6, 7, 8, 10, 12, 14, 16 and so on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SizeClass(u8);
 
@@ -97,8 +99,8 @@ impl BucketArray {
             replaced: Box::default(),
             size,
             len: 0,
-            // The smallest tables may be full except for one lane. Every table keeps at least one empty lane, which
-            // ends a search.
+            // Every table keeps at least one lane (the place of one entry) empty. Only the smallest tables get that
+            // full.
             len_max: (slots * load_max as usize / LOAD_FACTOR_SCALE).min(slots - 1),
             load_max,
             part_bits: 0,
@@ -147,7 +149,8 @@ impl BucketArray {
         None
     }
 
-    /// Finds an entry by home bucket and tag only, among those whose eviction state contains the bits of `mark`.
+    /// Finds an entry from `hash` alone, without comparing keys: by its home bucket and its tag (one byte of the hash).
+    /// Considers only entries whose eviction state contains the bits of `mark`.
     pub(crate) fn find_by_tag_and_meta(&self, hash: u64, mark: u8) -> Option<Location> {
         let mut at = home_bucket_index(hash, self.buckets.len());
         for _ in 0..self.buckets.len() {
@@ -381,8 +384,8 @@ impl BucketArray {
         } else if self.replaced.is_empty() {
             self.replaced = old;
         } else {
-            // A second resize since the last publication. Prefetching threads know only the array in `replaced`, so
-            // `old` can be freed.
+            // This is at least the second resize since the array's address was stored in the `TablePrefetchHint`.
+            // Prefetching threads know only the array in `replaced`, so `old` can be freed.
             free_after_epoch(old);
         }
     }

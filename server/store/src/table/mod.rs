@@ -80,7 +80,8 @@ impl Table {
         }
     }
 
-    /// Finds an entry by home bucket and tag only, among those whose eviction state contains the bits of `mark`.
+    /// Finds an entry from `hash` alone, without comparing keys: by its home bucket and its tag (one byte of the hash).
+    /// Considers only entries whose eviction state contains the bits of `mark`.
     pub(crate) fn find_by_tag_and_meta(&self, hash: u64, mark: u8) -> Option<Location> {
         match &self.parts {
             None => self.single.find_by_tag_and_meta(hash, mark),

@@ -92,7 +92,7 @@ impl FlatForm {
     }
 
     /// Appends the trailer, and returns the bytes to store. If they are shorter than `old_len` by at most 255 bytes,
-    /// they are padded to that length.
+    /// they are padded to that length, so that the entry needs no new allocation.
     #[inline]
     pub(crate) fn finish(&mut self, old_len: usize) -> &[u8] {
         let end = self.buf.len();

@@ -33,8 +33,8 @@ pub fn allow_huge_pages(are_allowed: bool) -> bool {
     disable_transparent_huge_pages(!are_allowed).is_ok()
 }
 
-/// Lowers the calling thread's priority, but only to a third of a normal CPU share. A starved thread could hold a lock
-/// that other threads wait for.
+/// Lowers the calling thread's priority to a third of a normal CPU share. With less, the thread could starve while it
+/// holds a lock that other threads wait for.
 pub fn lower_thread_priority() {
     // On Linux, `nice` affects only the calling thread. A failure is harmless.
     let _ = rustix::process::nice(5);
@@ -93,8 +93,8 @@ pub fn container_memory_limit_bytes() -> Option<u64> {
     })
 }
 
-/// Reads the lowest cgroup memory limit under `root`. `cgroups` has lines as in `/proc/self/cgroup`. A container may
-/// see its own cgroup as the root.
+/// Reads the lowest cgroup memory limit under `root`. `cgroups` has lines as in `/proc/self/cgroup`. The paths in those
+/// lines need not exist, because a container may see its own cgroup as the root.
 fn read_cgroup_memory_limit(root: &Path, cgroups: &str) -> Option<u64> {
     let files = cgroups.lines().filter_map(|line| match line.split_once(':')?.1.split_once(':')? {
         ("", path) => Some((root.to_owned(), path, ["memory.max", "memory.high"].as_slice())),

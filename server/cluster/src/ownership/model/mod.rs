@@ -194,8 +194,8 @@ impl Config {
         }
         let faulty = (0..self.nodes).filter(|node| contains_node(world.faulty, *node)).count();
         let is_deleted = (1..).zip(&world.writes).any(|(number, write)| write.value.is_none() && !is_outdated(number));
-        // Allow a lost key if two faults can occur: a returning node drops the keys that differ, and may not get them
-        // back.
+        // Allow a lost key if two faults can occur. A returning node drops the keys in which it differs from the owner,
+        // and a second fault may strike before the owner has sent them again.
         let may_differ = self.bounds.0 > 1 && world.writes.iter().any(|write| write.acknowledged.is_none());
         let lacks_write = faulty <= self.write_acks
             && (faulty == 0 || world.leaving == 0)

@@ -65,8 +65,8 @@ pub(super) struct Write {
     at: SlotPosition,
     /// The executing node's `Claim::firm` (its count of quorum confirmations) at the time of the write.
     firm: u64,
-    /// The nodes that may serve the slot without this write if all nodes with the write crash: the other holders, and
-    /// nodes that no quorum has declared to be behind.
+    /// The nodes whose takeover may excuse the loss of this write, if all nodes that have it crash. These are the row's
+    /// holders, and the nodes whose `Claim::firm` is at least `firm`: no quorum has declared them to be behind.
     heirs: NodeSet,
     /// The nodes that were frozen during the write: they still saw the executor alive, while it considered them dead.
     pub(super) sleepers: NodeSet,
@@ -464,8 +464,8 @@ impl World {
             let is_known = left().any(|node| self.nodes[node].row.claim.firm >= write.firm);
             let may_go_on =
                 |node: usize| contains_node(write.heirs, node) && self.nodes[node].storage.data != Data::Nothing;
-            // Never excuse the loss of the write if all survivors were frozen during it. They know that their data may
-            // be old, so they must not serve a stale value.
+            // Never excuse the loss of the write if all survivors were frozen when it ran. A node that was frozen knows
+            // that its data may be old, so it must not serve a stale value.
             write.is_excused |=
                 (!is_known || left().any(may_go_on)) && !left().all(|node| contains_node(write.sleepers, node));
         }

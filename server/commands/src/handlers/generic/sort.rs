@@ -242,8 +242,8 @@ fn sorted_by_weight<'k>(
     descends: bool,
 ) -> Result<Vec<Item<'k>>, CommandError> {
     let mut name = Vec::new();
-    // A `BY` lookup may return a copy of a long string. Keep one copy per key, which all elements that refer to it
-    // share.
+    // Many elements may refer to the same `BY` key, and each lookup may copy its long string. To save memory, these
+    // elements share one copy.
     let mut copies = HashMap::new();
     let mut weighed: Vec<(SortWeight<'k>, Item<'k>)> = Vec::with_capacity(elements.len());
     for element in elements {

@@ -96,10 +96,12 @@ fn edit_or_insert_hash<R>(
     Ok(result)
 }
 
-/// A write also removes unrelated fields that expired at least this long ago: background expiry has fallen behind.
+/// If a field is still in its hash this long after it expired, background expiry has fallen behind. Writes to the hash
+/// then help to remove such fields.
 const SWEEP_LAG_MAX_MS: u64 = 1000;
 
-/// Removes the expired fields among `names`. Removing every expired field could lock the shard for a second.
+/// Removes the expired fields among `names`. It does not remove all expired fields of the hash, because that could lock
+/// the shard for a second.
 fn remove_expired_fields(
     ks: &mut Keyspace<'_>,
     key: &Key<'_>,

@@ -52,7 +52,8 @@ use crate::handlers::{
     registry,
 };
 
-/// How long a script that has already written waits for the shard of an undeclared key.
+/// How long a script that has already written waits for the shard of an undeclared key. A script that has not written
+/// need not wait like this: it can start again with all shards locked.
 const UNDECLARED_SHARD_WAIT: Duration = Duration::from_secs(1);
 
 /// The time limit for running a library's code while it is loaded.

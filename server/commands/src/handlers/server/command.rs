@@ -249,8 +249,8 @@ fn write_argument_docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, argument
             reply.bulk(text.as_bytes());
         }
         if is_key {
-            // Map a trailing `destination` to the last key spec, because SORT has an extra spec for its patterns before
-            // that one.
+            // The n-th key argument normally has the n-th key spec. SORT has an extra spec for its patterns before that
+            // of `destination`. So a `destination` that follows another key gets the last spec.
             let last = spec.keys.len() - 1;
             reply.bulk(b"key_spec_index");
             reply.count(if name == "destination" && *keys > 0 { last } else { last.min(*keys) });

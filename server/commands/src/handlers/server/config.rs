@@ -104,8 +104,8 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             rondache_config::shield::check_cluster_supports_rules(&settings.shield, cluster.version)
                 .map_err(|refusal| set_failed_error("shield-rules", refusal))?;
         }
-        // Refuse settings that would lock out the other members: without a cluster secret, members are refused once
-        // clients need a login for full access. CONFIG SET gets there by setting a password, so the error names
+        // Refuse settings that would lock out the other members. Without a cluster secret, a node accepts members only
+        // while clients have full access without a login. With CONFIG SET, a new password ends that, so the error names
         // `requirepass`.
         ctx.node
             .check_settings_admit_peers(settings)
@@ -173,9 +173,9 @@ fn parse_changes<'a>(args: &Args<'a>) -> Result<Vec<ParameterChange<'a>>, Comman
 
 fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> CommandResult {
     for (parameter, name, value) in changes {
-        // Refuse an immutable setting before parsing the value in two cases. If it is hidden, a client could guess its
-        // value, because setting the present value succeeds. If it names a file, a client could make the node read any
-        // other file.
+        // Setting an immutable parameter to its present value normally succeeds (see below). Two cases must fail before
+        // the value is parsed. A hidden parameter always fails, or a client could test guesses of its value. A `-file`
+        // parameter fails for any other path, because parsing would make the node read that file.
         let is_other_file = || parameter.name.ends_with("-file") && parameter.get(settings) != **value;
         if parameter.is_fixed && (parameter.is_hidden || is_other_file()) {
             return Err(set_failed_error(name, "can't set immutable config"));

@@ -90,8 +90,8 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
     } else {
         ctx.reply.ok();
     }
-    // A database that lives in a single slot is freed in the background even with SYNC, because its shard is still
-    // locked.
+    // Free a whole database (all keys in one slot) in the background even with SYNC. Its shard is still locked, so
+    // freeing it here would block other clients.
     if waits && !is_whole {
         drop(flushed);
     } else {

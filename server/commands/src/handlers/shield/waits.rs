@@ -61,9 +61,10 @@ impl Ctx<'_, '_> {
         Ok(())
     }
 
-    /// Before a write, deletes those of its keys that the shield serves past their TTL. Otherwise a counter or lock
-    /// would outlive its TTL, and a replica would compute another result. Commands such as DEL are exempt, so that
-    /// their replies still count the key. FILL and RELEASE are exempt, so that a failed load keeps the old value.
+    /// Before a write, deletes those of its keys that the shield still serves past their TTL. Otherwise a counter or
+    /// lock would outlive its TTL, and a replica, on which the key has expired, would compute another result. Commands
+    /// such as DEL are exempt, so that their replies still count the key. FILL and RELEASE are exempt, so that a failed
+    /// load keeps the old value.
     #[inline(never)]
     pub(crate) fn expire_stale_keys(&mut self, args: &Args<'_>) {
         if self.spec.flags.contains(Flags::RUNS_COMMANDS) || matches!(self.spec.name, "fill" | "release" | "getdel") {
@@ -82,8 +83,9 @@ impl Ctx<'_, '_> {
         );
     }
 
-    /// Tells the shield what a command did: missed a key (the client may now load it), wrote a hash (which may end such
-    /// a load), or saw that a key exists (so a following GET must not be turned into a miss).
+    /// Reports three events to the shield. A read has missed a key, so its client may now load the key. A command has
+    /// written a hash, which may end such a load. Or a read has shown that a key exists, so the next GET must not get
+    /// nil to trigger a reload.
     #[inline]
     pub(crate) fn report_to_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
         let has_missed = self.ks.take_miss_flag();

@@ -68,9 +68,9 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
     Ok(verdict)
 }
 
-/// Updates the session and the statistics after the shield's verdict on a read. A client that got a lease no longer
-/// waits for loads of other keys, because other clients now wait for its own load. A read that has waited for a load
-/// and now gets the normal reply counts as an avoided load.
+/// Updates the session and the statistics after the shield's verdict on a read. A client that got a lease stops waiting
+/// for loads of other keys. It needs its replies to start its own load, for which other clients now wait. A read that
+/// has waited for a load and now gets the normal reply counts as an avoided load.
 pub(crate) fn note_shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<ReadVerdict>) {
     ctx.session.read_wait.is_over |= verdict == Some(ReadVerdict::Lease);
     if verdict.is_none() && ctx.has_waited_for_load() {

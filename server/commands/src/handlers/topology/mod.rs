@@ -60,8 +60,8 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.reply.ok();
         }
         "weight" => return weight(ctx, args),
-        // Hide the slots if database 0 keeps all its keys in one slot. A client that hashed keys itself would refuse
-        // multi-key commands that work here.
+        // Hide the slots if database 0 keeps all its keys in one slot. A client that knows the slots computes each
+        // key's slot from its name. It would then refuse multi-key commands that work here.
         "slots" if ctx.session.db == 0 && ctx.ks.database().whole_slot().is_some() => ctx.reply.null(),
         "slots" => return slots::slots(ctx),
         _ => help::reply(

@@ -20,8 +20,9 @@ pub(super) fn replica_port_id(member: &MemberStatus) -> String {
     format!("{}00000002", member.id.get(..32).unwrap_or_default())
 }
 
-/// Pairs of member indexes, (replica, owner), in which the replica has all slots of the owner. A member is the replica
-/// in at most one pair. If every node replicates all others, every owner gets one replica.
+/// Chooses the owner as whose replica each member is shown. Returns pairs of member indexes: (replica, owner). A member
+/// gets at most one owner, and must replicate all of that owner's slots. If every node replicates all others, every
+/// owner gets one replica.
 pub(super) fn full_replica_owner_pairs(status: &ClusterStatus) -> Vec<(u16, u16)> {
     let mut copied_by: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
     for range in &status.ranges {

@@ -281,8 +281,8 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Live members that replicate slots of this node. Clients pass the length of this list to WAIT, so the list is no
-/// longer than the lowest replica count of any slot.
+/// Live members that replicate slots of this node. The list is cut to the lowest replica count of any slot. Clients
+/// pass its length to WAIT, which might never reach a higher count.
 pub(in crate::handlers) fn replica_members(status: &ClusterStatus) -> Vec<&MemberStatus> {
     let mut places: Vec<u16> = status
         .ranges

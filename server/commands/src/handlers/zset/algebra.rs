@@ -119,7 +119,7 @@ fn parse_numkeys(args: &Args<'_>, count_at: usize, command: &str) -> Result<usiz
     usize::try_from(count).ok().filter(|&count| count < args.len() - count_at).ok_or(CommandError::Syntax)
 }
 
-/// A member of a set or sorted set. It is owned only if a set stores it as an integer, which must be formatted.
+/// A member of a set or sorted set. It is `Cow::Owned` only if a set stores it as an integer, which must be formatted.
 type Member<'a> = Cow<'a, [u8]>;
 type ScoredMembers<'a> = Vec<(Member<'a>, f64)>;
 

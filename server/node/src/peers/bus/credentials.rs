@@ -118,9 +118,9 @@ impl Credentials {
         Some(self.versions.borrow().0).filter(|version| *version > 0)
     }
 
-    /// Checks that a program with this version range may join. If the cluster version is still unknown, waits for the
-    /// catalog. The wait is skipped if this node supports only one version, or the other program supports all of this
-    /// node's versions.
+    /// Checks that a program which supports the cluster versions `of_program` may join. If this node does not know the
+    /// cluster version yet, waits for the catalog. No wait is needed if every possible version gives the same result:
+    /// this node supports only one, or the other program supports all that this node does.
     ///
     /// # Errors
     /// The program does not support the cluster version. The text includes the remedy.

@@ -48,10 +48,10 @@ impl HandshakeLimiter {
     /// Registers a handshake. The caller must abort the handshake as soon as the returned receiver resolves. It counts
     /// towards the limit of concurrent handshakes until the receiver is dropped.
     ///
-    /// At that limit, one handshake is aborted. First choice: an address with more than `PER_ADDRESS_SOFT_LIMIT`
-    /// handshakes. Then: an address that is not a member's (`is_member`). Within that group, the oldest handshake of
-    /// the busiest address is aborted. So silent connections displace mainly each other, even if they come from a
-    /// member's address.
+    /// At that limit, another handshake is aborted to make room: the oldest one of the address with the most
+    /// handshakes. Addresses with more than `PER_ADDRESS_SOFT_LIMIT` handshakes are considered first, and non-members
+    /// (see `is_member`) before members. So connections that never complete the handshake mainly displace each other,
+    /// even if they come from a member's address.
     pub fn begin(&self, from: IpAddr, is_member: impl Fn(IpAddr) -> bool) -> oneshot::Receiver<()> {
         let (lease, ended) = oneshot::channel();
         let mut all = self.running.lock();

@@ -56,7 +56,8 @@ pub type OnRefusal = Arc<dyn Fn(SocketAddr, &str) + Send + Sync>;
 /// A message from the bus port that the cluster thread handles itself.
 #[derive(Debug)]
 pub(crate) enum Inbound {
-    /// A control message with its sender. The charge covers the decoded message, so that no key is evicted for it.
+    /// A control message with its sender. The `InFlightCharge` counts the decoded message as in-flight memory, so that
+    /// no key is evicted for it.
     Control(Identity, Control, InFlightCharge),
     /// A one-off request of another node, for example to join, with its sender and the channel for the answer.
     Question(Peer, Question, oneshot::Sender<Answer>),

@@ -77,8 +77,8 @@ impl FreezeGuard {
         if is_in_gap { beat_ms } else { self.long_gap_started_ms.load(Ordering::Acquire) }
     }
 
-    /// Lets requests run again after the freeze that ended at `gap_end_ms`. A later freeze still blocks them. Call it
-    /// on every tick.
+    /// Lets requests run again, once the node has checked its slots after the freeze that ended at `gap_end_ms`. If
+    /// there was a later freeze, requests keep waiting. Call it on every tick unless such a check is running.
     pub fn reopen_after_gap(&self, gap_end_ms: u64) {
         self.checked_ms.store(gap_end_ms, Ordering::Release);
         self.opened.notify_waiters();

@@ -197,8 +197,8 @@ impl Routing {
         }
     }
 
-    /// Whether the view has ever contained a second member. From then on the rules of a cluster apply: a command may
-    /// use several slots only if it can be split.
+    /// Whether this node has ever known another member. From then on the rules of a cluster apply: a command may use
+    /// several slots only if it can be split by slot, as MGET can.
     #[inline]
     #[must_use]
     pub fn is_clustered(&self) -> bool {

@@ -269,8 +269,8 @@ impl Driver {
         // Merge only into the cluster with the highest priority (largest, then oldest). Otherwise two smaller clusters
         // could merge first, and together outrank the largest one.
         let winner = others.into_iter().max_by_key(ClusterDescription::merge_priority).filter(is_mutual);
-        // Merge only if all our members support the other cluster's version. Check it now: they drop their keys before
-        // they ask to join, so a refusal by the other cluster would come too late.
+        // Merge only if all our members support the other cluster's version. That cluster's own check would come too
+        // late, because our members drop their cached keys before they ask to join.
         let view = self.membership.view();
         let suits_all =
             |version| view.live().all(|member| version::check_compatible(version, member.info.protocol).is_ok());
@@ -382,8 +382,9 @@ impl Driver {
         self.sealer.as_ref().map(|sealer| Control::DatagramKeys(sealer.keys().collect()))
     }
 
-    /// Adds datagram keys. If any is new, sends all known keys to up to `EAGER_LINKS_MAX` live members. Members that
-    /// restarted the cluster independently have different keys.
+    /// Adds keys for decrypting gossip datagrams. There can be several, because members that restarted the cluster
+    /// independently have each chosen one. If any key is new, sends all known keys to up to `EAGER_LINKS_MAX` live
+    /// members.
     fn add_datagram_keys(&mut self, keys: &[DatagramKey]) {
         let Some(sealer) = &mut self.sealer else { return };
         let new_count = keys.iter().filter(|key| sealer.add_decryption_key(key)).count();

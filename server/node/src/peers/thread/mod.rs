@@ -152,7 +152,8 @@ fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-/// A control message that waits in a queue, with its sender. Drop the charge after the message.
+/// A control message that waits in a queue, with its sender. The `InFlightCharge` counts the message's memory so that
+/// no key is evicted for it. Drop the charge only after the message.
 pub type QueuedControl = (Identity, Control, InFlightCharge);
 
 /// The thread, and its channels.

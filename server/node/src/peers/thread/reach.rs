@@ -91,7 +91,7 @@ impl Reachability {
     }
 
     /// Handles the result of an attempt to connect to a member. A new failure starts a reachability check. Returns
-    /// whether the other members should check their paths, too.
+    /// whether to ask the other members to try connecting to that member, too.
     pub(super) fn on_connect_outcome(&mut self, to: Identity, path: ConnectOutcome) -> bool {
         let Some(member) = self.members.get_mut(&to.id).filter(|member| member.identity == to) else { return false };
         if matches!(path, ConnectOutcome::Direct | ConnectOutcome::Relayed) {
@@ -139,7 +139,8 @@ impl Reachability {
         self.members.get(&id).is_none_or(|member| !member.is_unreachable)
     }
 
-    /// Returns the gossip payload if its sender is reachable. Otherwise holds it back, and starts a reachability check.
+    /// Returns the gossip payload if its sender is reachable by TCP. Otherwise holds it back, and starts a reachability
+    /// check. Gossip alone must not keep a member alive, because requests and replication need TCP.
     pub(super) fn accept_or_hold_gossip(&mut self, from: NodeId, payload: Vec<u8>) -> Option<Vec<u8>> {
         if self.accepts_gossip_of(from) {
             return Some(payload);

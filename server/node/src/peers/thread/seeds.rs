@@ -17,11 +17,11 @@ pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 /// second. In that time the seeds of a fleet that starts at once can find each other.
 const ROUNDS_BEFORE_BOOTSTRAP: u32 = 4;
 
-/// If former members neither reply nor refuse connections, this node cannot know whether they are alive. It then tries
-/// for this many rounds, of a second or more each, in case the network comes up later than the node.
+/// If former members neither reply nor refuse connections, they may be alive, and the network may not be up yet. So
+/// this node asks them for this many rounds, of a second or more each, before it restarts the cluster.
 const ROUNDS_AWAITING_SILENT_MEMBERS: u32 = 8;
-/// A restarted node leaves restarting the cluster to a former member with a lower identity. After this many rounds of
-/// asking the seeds, the node stops waiting and restarts the cluster itself.
+/// If several former members look for their cluster, the one with the lowest identity restarts it. The others wait for
+/// that during this many rounds of asking the seeds, and then restart the cluster themselves.
 const ROUNDS_AWAITING_LOWER_IDENTITY: u32 = 16;
 
 /// An address where a member of the cluster may be.
@@ -81,10 +81,10 @@ pub enum SeedProbeResult {
     Itself,
     /// A node that also looks for a cluster.
     SearchingNode(Identity),
-    /// This node was never in a cluster, but the seed was, and is about to restart that cluster.
+    /// A former member of a cluster that it is about to restart. Reported only if this node was never in a cluster.
     ReturningMember,
-    /// The connection was refused, or the seed is ignored. A former member ignores a seed that was never in a cluster,
-    /// because former members take precedence in starting the cluster.
+    /// The connection was refused. Also used if this node was in a cluster and the seed never was: a former member does
+    /// not wait for a new node to start the cluster.
     Nobody,
     /// No reply: there is no node, or the network is interrupted.
     Silence,

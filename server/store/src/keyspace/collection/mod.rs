@@ -14,8 +14,9 @@ use crate::{
     },
 };
 
-/// A compressed hash is recompressed after a write, because one pass of writes could otherwise triple the node's
-/// memory. One write in this many leaves the hash uncompressed, so that a hot hash is not recompressed on every write.
+/// A write to a compressed hash normally recompresses it. Otherwise writing to all hashes once could triple the node's
+/// memory. But one write in this many, chosen at random, leaves the hash uncompressed. So a hash that is written often
+/// soon stops paying for recompression.
 const SKIP_RECOMPRESSION_ONE_IN: u64 = 128;
 
 /// A mutably borrowed collection. Dropping this guard writes the changes back to the store.

@@ -109,7 +109,7 @@ pub struct Frame {
 /// The position of an appended record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Appended {
-    /// The record's frame. When it is acknowledged, the record was applied.
+    /// The position of the record's frame. Once it is acknowledged, the replica has applied or refused the record.
     pub(crate) position: u64,
     /// Whether the sender is asleep. The caller must call `Outgoing::wake_sender` after the batch.
     pub(crate) owes_wake: bool,
@@ -619,9 +619,11 @@ impl SendBuffer {
         true
     }
 
-    /// Whether there is something to send now. A full frame is always sent. A partial frame waits until all sent frames
-    /// are acknowledged, unless the replica may delay that acknowledgement. In that case there is also something to
-    /// send if the acknowledgement is awaited: the sender must ask for it.
+    /// Whether there is something to send now. A full frame is always sent. A partial frame normally waits until all
+    /// sent frames are acknowledged.
+    ///
+    /// If the replica may delay its acknowledgement, a partial frame does not wait. And if a client or an event needs
+    /// the delayed acknowledgement, the sender must ask for it, even without new records.
     fn is_ready_to_send(&self) -> bool {
         let is_under_way = self.frames.front().is_some_and(|first| first.position <= self.sent);
         let has_records = self.open.len() > FRAME_HEAD_LEN;

@@ -89,8 +89,8 @@ impl Angle for f64 {
 
 /// The standard geohash text of a score's position.
 ///
-/// The standard divides the latitudes from pole to pole, so the position is encoded anew. 52 bits fill ten characters; the
-/// eleventh is always `0`.
+/// A standard geohash covers the latitudes from pole to pole, but a score only those up to about ±85°. So the position
+/// is encoded anew. 52 bits fill ten characters; the eleventh is always `0`.
 pub fn geohash_text(score: f64) -> [u8; GEOHASH_CHARS] {
     let bits = Cell::containing(Position::from_score(score), WHOLE_GLOBE, MAX_BITS_PER_COORDINATE).interleaved_bits();
     let mut text = [GEOHASH_ALPHABET[0]; GEOHASH_CHARS];

@@ -25,8 +25,8 @@ impl Polygon {
         Self { corners, center }
     }
 
-    /// The distance from the centre in metres, if the position is inside: a line from it to the east then crosses an
-    /// odd number of edges.
+    /// The distance from the centre in metres, if the position is inside the polygon. A position is inside if a line
+    /// from it to the east crosses an odd number of edges.
     pub fn distance_if_inside(&self, position: Position) -> Option<f64> {
         let edges = self.corners.iter().zip(self.corners.iter().cycle().skip(1));
         let crossed = edges.filter(|(a, b)| {
@@ -43,7 +43,7 @@ impl Polygon {
             self.corners.iter().map(of).fold((f64::MAX, f64::MIN), |(min, max), at| (min.min(at), max.max(at)))
         };
         let ((west, east), (south, north)) = (span(|corner| corner.longitude), span(|corner| corner.latitude));
-        // Clamp the centre to the bounding box, because that of a wide polygon can lie outside of it.
+        // The centre of a wide polygon can lie outside of the polygon's bounding box, so clamp it to the box.
         let center = Position {
             longitude: self.center.longitude.max(west).min(east),
             latitude: self.center.latitude.max(south).min(north),

@@ -60,8 +60,8 @@ impl Search {
         }
     }
 
-    /// The score ranges that cover the shape: at most nine. They are in the order in which Redis visits them, because
-    /// unsorted replies show it.
+    /// The score ranges that cover the shape: at most nine. They are in the order in which Redis visits them, so that
+    /// an unsorted reply lists its members in the same order as Redis.
     pub fn score_ranges(&self) -> Vec<ScoreRange> {
         self.score_ranges_covering(self.bounds(), 1)
     }

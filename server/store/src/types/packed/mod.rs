@@ -486,9 +486,9 @@ impl Packed {
         self.buf.truncate(end + new - old);
     }
 
-    /// Makes room for `added` bytes at the end, either by growing or by closing the gap at the front. It closes the gap
-    /// if that is larger than the data. Otherwise a queue that is filled at the back and drained at the front would
-    /// grow without limit.
+    /// Makes room for `added` bytes at the end. If the gap at the front could hold the data plus `added`, it moves the
+    /// data there instead of growing the buffer. Without that, a queue that is filled at the back and drained at the
+    /// front would grow without limit.
     #[inline]
     fn reserve_back(&mut self, added: usize) {
         if self.buf.capacity() - self.buf.len() < added || self.buf.is_empty() {

@@ -13,8 +13,9 @@ use crate::types::{
 
 /// A new stream node preallocates as much as the previous one used, up to this size, so that it rarely reallocates.
 const NODE_PREALLOCATION_MAX: usize = 4096;
-/// Field names that take more bytes than this are copied into each stream node instead of being shared. A dump repeats
-/// the names in each node, so with sharing it could be far larger than the stream in memory.
+/// Field names that take more bytes than this are copied into each stream node instead of being shared between nodes. A
+/// dump repeats the names in each node. If long names were shared, a stream that is small in memory could have a huge
+/// dump.
 const SHARED_NAMES_BYTES_MAX: usize = 1024;
 
 /// Entries with ascending ids.
@@ -111,7 +112,8 @@ impl Log {
     /// others. `fields` are the field names that the entries of its stream node share. `own` is 0 if the entry uses
     /// those names. Otherwise `own` is the entry's number of fields, and `cells` includes their names.
     ///
-    /// `fields` may be replaced with a copy, which the caller passes with the next entry.
+    /// If a new node needs its own copy of long names, `fields` is replaced with that copy. Pass the same `fields` with
+    /// the next entry, so that the entry can join that node.
     #[must_use]
     pub(crate) fn append_encoded(
         &mut self,
@@ -125,8 +127,8 @@ impl Log {
             return false;
         }
         let shares_fields = self.nodes.back().is_some_and(|node| node.fields.is_shared_with(fields));
-        // Each stream node has its own copy of long field names. Let the node's entries take as many bytes as the
-        // names, so that the copies do not dominate the stream's memory.
+        // Each stream node has its own copy of long field names. So raise the node's size limit to at least the size of
+        // the names. Otherwise the copies would take most of the stream's memory.
         let has_long_names = fields.memory_usage() > SHARED_NAMES_BYTES_MAX;
         let limit = if has_long_names {
             ChunkLimit {

@@ -93,8 +93,8 @@ impl IndexedZSet {
         self.slots.get(id as usize).map_or(&[], |slot| slot.member.as_bytes())
     }
 
-    /// Selects one of the tables in `index`. It uses the hash's middle bits, because each table uses the lowest and
-    /// highest.
+    /// Selects one of the tables in `index` by the hash's middle bits. The tables themselves use the lowest and the
+    /// highest bits, so those must still vary among the members of one table.
     fn index_part_of(&self, hash: u64) -> usize {
         (hash >> 32) as usize & (self.index.len() - 1)
     }

@@ -80,8 +80,8 @@ pub struct Tracking {
     broadcast: BcastPrefixes,
     /// Whether the table may still contain ids of clients that have left.
     has_stale_ids: AtomicBool,
-    /// Whether other nodes may report reads by this node's clients. Such a report can be lost, so an empty `table` then
-    /// does not prove that clients have cached nothing.
+    /// Whether a client has sent a request, such as a script, for which only the owner can report the keys that were
+    /// read. Such a report can be lost, so an empty `table` then does not prove that clients have cached nothing.
     expects_read_reports: AtomicBool,
     /// Other nodes with tracking clients.
     subscribed_nodes: SubscribedNodeLinks,
