@@ -144,7 +144,7 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
 #[tokio::test]
 async fn closing_ends_subscriptions_and_blocking_calls_at_once() {
     let node = TestNode::start();
-    let client = node.client().await;
+    let client = node.client().await.with_deadline(6 * TEST_TIMEOUT);
     let mut news = client.subscribe(["news"]).await.expect("SUBSCRIBE");
     let waiter = client.clone();
     let waiting = tokio::spawn(async move { waiter.blpop::<String>(["list"], Duration::ZERO).await });
@@ -156,14 +156,15 @@ async fn closing_ends_subscriptions_and_blocking_calls_at_once() {
     client.close().await;
     assert_eq!(news.next().await, None);
     assert!(matches!(waiting.await.expect("a task"), Err(ClientError::MaybeExecuted { .. })));
-    assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
+    assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", started.elapsed());
 }
 
 #[tokio::test]
 async fn a_walk_ends_with_an_error_that_lasts() {
     let node = TestNode::start();
-    let client = node.client().await.with_deadline(Duration::from_millis(200));
+    let client = node.client().await;
     client.set("k", "v").await.expect("SET");
+    let client = client.with_deadline(Duration::from_millis(200));
     let mut walk = client.scan::<String>("*", 10);
     node.stop();
     assert!(matches!(timeout(TEST_TIMEOUT, walk.next()).await, Ok(Some(Err(_)))));

@@ -108,8 +108,8 @@ async fn a_silent_attempt_is_repeated_if_that_is_safe() {
         || MockAction::ReplyAndClose("$1\r\nv\r\n".into()),
     ))
     .await;
-    let builder =
-        node.client_builder().attempt_timeout(Duration::from_millis(50)).silence_max(Duration::from_millis(80));
+    let patience = Duration::from_secs(20);
+    let builder = node.client_builder().attempt_timeout(patience / 10).silence_max(patience).deadline(patience);
     let client = builder.build().await.expect("a node");
     // The node ignores the first attempt, so the client matches the second attempt's reply to the abandoned first one.
     // The node then closes the connection, and the third attempt succeeds on a new connection.

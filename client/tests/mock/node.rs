@@ -6,7 +6,6 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -25,8 +24,6 @@ pub(crate) enum MockAction {
     ReplyAndClose(String),
     /// Close the connection.
     Close,
-    /// Send this reply after a delay. Later commands wait too.
-    Delayed(Duration, String),
     /// Send no reply.
     Ignore,
 }
@@ -138,11 +135,6 @@ async fn serve_connection(
             let (text, ends) = match act {
                 MockAction::Reply(text) => (text, false),
                 MockAction::ReplyAndClose(text) => (text, true),
-                MockAction::Delayed(delay, text) => {
-                    // This sleep simulates a slow node. It is not there to synchronise the test.
-                    tokio::time::sleep_until(tokio::time::Instant::now() + delay).await;
-                    (text, false)
-                }
                 MockAction::Close => (String::new(), true),
                 MockAction::Ignore => continue,
             };

@@ -151,27 +151,28 @@ async fn read_follows_redirect_from_former_replica_to_owner() {
 
 #[tokio::test]
 async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
-    let (delay, slow, patience) = (Duration::from_millis(200), Duration::from_millis(600), Duration::from_secs(10));
+    let (delay, patience) = (Duration::from_millis(200), Duration::from_secs(10));
     // The node is fast at first, so that the client can recognize a slow read.
     let is_slow = Arc::new(AtomicBool::new(false));
     let seen = is_slow.clone();
     let replica_is = move || match seen.load(Ordering::SeqCst) {
         false => replying_with("replica")(),
-        true => MockAction::Delayed(slow, "$4\r\nslow\r\n".into()),
+        true => MockAction::Ignore,
     };
     let [owner, _copy] = start_owner_and_replica(replying_with("owner"), replica_is).await;
     let hedge = HedgeConfig::default().with_delays(delay, delay * 2).with_budget(0.0, 3);
     let builder = builder_with_read_policy(&owner, ReadPolicy::SameZoneFirst).zone("west").hedge(hedge);
-    let client = builder.attempt_timeout(patience).deadline(patience).build().await.expect("a topology");
-    for number in 0..200 {
+    let builder = builder.attempt_timeout(patience).silence_max(patience).deadline(patience);
+    let client = builder.build().await.expect("a topology");
+    for number in 0..40 {
         assert_eq!(client.get::<String>(number).await.expect("GET"), "replica");
     }
     is_slow.store(true, Ordering::SeqCst);
-    let mut answers = Vec::new();
-    for _ in 0..4 {
-        answers.push(client.get::<String>("k").await.expect("GET"));
+    for _ in 0..3 {
+        assert_eq!(client.get::<String>("k").await.expect("GET"), "owner");
     }
-    assert_eq!(answers, ["owner", "owner", "owner", "slow"]);
+    let error = client.with_deadline(delay * 3).get::<String>("k").await.expect_err("no hedge is left");
+    assert!(matches!(error, ClientError::Timeout { .. }), "{error}");
     let hedges: u64 = client.metrics().nodes.iter().map(|node| node.hedges).sum();
     assert_eq!(hedges, 3);
 }

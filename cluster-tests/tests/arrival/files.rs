@@ -168,14 +168,18 @@ fn snapshot_under_writes_shows_one_moment() {
     let node = ServerProcess::start(&program, None, &[]);
     let mut wire = node.connect_raw();
     fill(&mut wire, 0..200_000);
-    wire.assert_reply("SET token0 v|BGSAVE", "+OK|+Background saving started|");
+    wire.assert_reply("SET token0 v", "+OK|");
     let mut moves = 0;
-    while wire.query_text("INFO persistence").contains("rdb_bgsave_in_progress:1") {
-        wire.assert_reply(&format!("RENAME token{moves} token{}", moves + 1), "+OK|");
-        moves += 1;
-    }
+    wait_until("a snapshot overlaps with writes", || {
+        let moves_before = moves;
+        wire.assert_reply("BGSAVE", "+Background saving started|");
+        while wire.query_text("INFO persistence").contains("rdb_bgsave_in_progress:1") {
+            wire.assert_reply(&format!("RENAME token{moves} token{}", moves + 1), "+OK|");
+            moves += 1;
+        }
+        moves > moves_before + 1
+    });
     let restored = ServerProcess::start(&program, Some(&node.read_dump_file()), &[]);
-    assert!(moves > 1, "the snapshot was too fast for this test");
     restored.connect_raw().assert_reply("DBSIZE", ":200001|");
 }
 

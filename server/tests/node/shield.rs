@@ -154,8 +154,8 @@ fn lease_that_brings_nothing_passes_on() {
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "EXPIRE page:1 9");
     let (mut first, mut second) = (node.connect(), node.connect());
-    assert_eq!(call::<Value>(&mut first, "GET page:1"), Value::Nil);
     let began = Instant::now();
+    assert_eq!(call::<Value>(&mut first, "GET page:1"), Value::Nil);
     while call::<Option<String>>(&mut second, "GET page:1").is_some() {}
     assert!(began.elapsed() >= Duration::from_millis(45), "{:?}", began.elapsed());
 }

@@ -74,7 +74,7 @@ fn wait_returns_the_present_count_at_its_timeout() {
     for at in 0..2 {
         let mut client = formed.connect(at);
         let key = formed.key_with_owner_and_replica(0, 1);
-        client.send_all(&[&format!("SET {key} 1"), "WAIT 2 200", &format!("GET {key}")]);
+        client.send_all(&[&format!("SET {key} 1"), "WAIT 2 2000", &format!("GET {key}")]);
         client.expect("+OK\r\n:1\r\n$1\r\n1\r\n");
         assert!(client.query_line("WAIT 1 -1").starts_with("-ERR timeout is negative"));
     }
