@@ -165,6 +165,11 @@ fn planned_stops_lose_no_write_and_crashes_revive_no_key() {
 }
 
 #[test]
+fn largest_number_of_replicas_is_reached_again_after_each_fault() {
+    run_all(Scenario::FullRows, &[Checked(Linearizable)]);
+}
+
+#[test]
 fn one_seed_gives_one_trace() {
     let [first, again, other] = [1_000_007, 1_000_007, 1_000_008].map(|seed| run(seed, Scenario::Rough).trace_digest());
     assert!(first == again && first != other);

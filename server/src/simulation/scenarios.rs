@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use rondache_config::cluster::{PartitionPolicy, ReadFrom};
+use rondache_config::{
+    cluster::{PartitionPolicy, ReadFrom},
+    parameters,
+    settings::Settings,
+};
 
 use super::{
     partition::cut_in_two,
@@ -56,6 +60,8 @@ pub(super) enum Scenario {
     Restart,
     /// The cluster is cut into three or more sides, which meet again one by one. Meanwhile a node dies.
     Shattered,
+    /// As `Calm`, with the largest `replicas` that the settings accept, and with more nodes than a row can name.
+    FullRows,
 }
 
 /// How long a cluster may take to recover.
@@ -89,6 +95,11 @@ impl Scenario {
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
             Self::Blackout | Self::FalseStart | Self::Restart => Options { has_dir: true, ..options },
+            Self::FullRows => {
+                let mut settings = Settings::default();
+                parameters::lookup("replicas").unwrap().set(&mut settings, "16").unwrap();
+                Options { replicas: settings.cluster.replicas, ..options }
+            }
             Self::Several => Options { asks: Workload::Several, ..options },
             Self::Replicas => {
                 let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };
@@ -109,17 +120,21 @@ impl Scenario {
     }
 
     pub(super) fn play(self, world: &mut World) {
-        let nodes = world.random.usize(
-            if matches!(self, Self::Split | Self::Returning | Self::Flapping | Self::Restart) { 2 } else { 3 }..6,
-        );
+        let nodes = world.random.usize(match self {
+            Self::Split | Self::Returning | Self::Flapping | Self::Restart => 2..6,
+            Self::FullRows => 9..11,
+            _ => 3..6,
+        });
         world.set_clients_running(false);
         world.start(nodes);
         world.settle(SETTLE_TIMEOUT_MS);
         world.history.unfilled_slots = world.options.slots;
         world.write_canary_keys();
         world.set_clients_running(true);
-        world.is_strict =
-            matches!(self, Self::Calm | Self::Several | Self::Replicas | Self::SingleLinkCut | Self::Upgrade);
+        world.is_strict = matches!(
+            self,
+            Self::Calm | Self::Several | Self::Replicas | Self::SingleLinkCut | Self::Upgrade | Self::FullRows
+        );
         if self == Self::Upgrade {
             world.play_upgrade_and_rollback(|world| {
                 play_single_fault(world);
@@ -129,7 +144,9 @@ impl Scenario {
         for _ in 0..world.random.usize(2..4) {
             world.run(1_000);
             match self {
-                Self::Calm | Self::Several | Self::Replicas | Self::Upgrade => play_single_fault(world),
+                Self::Calm | Self::Several | Self::Replicas | Self::Upgrade | Self::FullRows => {
+                    play_single_fault(world)
+                }
                 Self::Rough | Self::Pressure => play_overlapping_faults(world),
                 Self::Blackout => play_crash_of_all_nodes(world),
                 Self::Restart => play_cluster_restart(world),

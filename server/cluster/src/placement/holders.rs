@@ -4,10 +4,10 @@ use std::{borrow::Borrow, collections::BTreeSet};
 
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 
-use crate::{ring::NODES_MAX, table::Row};
-
-/// The largest number of planned replicas of a slot, not counting the owner.
-pub(super) const REPLICAS_MAX: usize = 15;
+use crate::{
+    ring::NODES_MAX,
+    table::{REPLICAS_MAX, Row},
+};
 
 /// Stands for a missing node.
 pub(super) const NO_NODE: u16 = u16::MAX;

@@ -44,9 +44,12 @@ use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 pub use self::holders::{Holders, MoveCounts};
 use self::{
     assign::{choose_owners, choose_replicas},
-    holders::{NO_NODE, REPLICAS_MAX},
+    holders::NO_NODE,
 };
-use crate::ring::{NODES_MAX, Ring};
+use crate::{
+    ring::{NODES_MAX, Ring},
+    table::REPLICAS_MAX,
+};
 
 /// A live node, with the properties that matter for a placement.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -24,6 +24,8 @@ use crate::interned::Interned;
 /// The largest number of nodes in a row. While a slot moves to other nodes, its row needs room for both the new
 /// replicas and the old ones.
 pub(crate) const HOLDERS_MAX: usize = 8;
+/// The largest number of replicas of a slot: all nodes of a full row but the owner.
+pub const REPLICAS_MAX: usize = HOLDERS_MAX - 1;
 
 /// The strength of a claim to a slot. The greater claim wins. The fields are compared in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -1,13 +1,16 @@
 //! Parameters of the cluster: joining, weight, and what all nodes must agree on.
 
+use rondache_cluster::table::REPLICAS_MAX;
+
 use super::{Parameter, ValueFormat, cluster_texts as texts};
 use crate::{
     cluster::{ClusterSettings, PartitionPolicy, REQUEST_DEADLINE_MAX_MS, ReadFrom},
     secret_file::SecretFile,
 };
 
-/// The largest number of replicas. A larger value is surely a mistake.
-const REPLICAS_MAX: i64 = 16;
+/// The largest value that `replicas` and `write-acks` accept. It is above `REPLICAS_MAX`, so that every configuration of
+/// version 0.1 starts.
+const ACCEPTED_REPLICAS_MAX: i64 = 16;
 
 impl ClusterSettings {
     /// Sets `cluster-secret` from the file's first line, and `cluster-second-secret` from its optional second line.
@@ -206,16 +209,16 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .alias("availability-zone"),
     Parameter::number(
         "replicas",
-        ValueFormat::Integer { min: 0, max: REPLICAS_MAX },
+        ValueFormat::Integer { min: 0, max: ACCEPTED_REPLICAS_MAX },
         |s| s.cluster.replicas as i64,
-        |s, count| s.cluster.replicas = count as usize,
+        |s, count| s.cluster.replicas = REPLICAS_MAX.min(count as usize),
         "The number of replicas of every key, besides the owner. If this many nodes die at the same time, replicated \
-         keys are not lost.",
+         keys are not lost. A value above 7 counts as 7.",
     )
     .cluster_wide(),
     Parameter::number(
         "write-acks",
-        ValueFormat::Integer { min: 0, max: REPLICAS_MAX },
+        ValueFormat::Integer { min: 0, max: ACCEPTED_REPLICAS_MAX },
         |s| s.cluster.write_acks as i64,
         |s, count| s.cluster.write_acks = count as usize,
         "The number of replicas that must have a write before the client gets its reply. 0: writes are replicated in \
