@@ -1,9 +1,17 @@
 //! `dump.rdb` on a single node.
 
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    io::{self, Read, Write},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    path::Path,
+    process::Command,
+    sync::mpsc,
+    thread,
+};
 
 use rondache_test_kit::{
-    ports,
+    TEST_TIMEOUT, ports,
     process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
     programs::{self, print_skip_reason},
 };
@@ -237,6 +245,77 @@ fn refused_export(node: &NodeProcess) -> String {
     let (is_done, text) = run_cli(&format!("export {} --replace --node {}", file.path().display(), node.addr()));
     assert!(!is_done && fs::read(&file).unwrap() == b"earlier", "{text}");
     text
+}
+
+/// Starts a proxy for `node`. Before it passes on a read of values, it sends a gate, and waits until that is dropped.
+fn start_proxy_with_gates(node: SocketAddr) -> (SocketAddr, mpsc::Receiver<mpsc::Sender<()>>) {
+    let (listener, (gates, received)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+    let addr = listener.local_addr().unwrap();
+    let relay = move |mut client: TcpStream| -> io::Result<()> {
+        let mut server = TcpStream::connect(node)?;
+        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+        thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+        let mut bytes = vec![0; 1 << 16];
+        while let len @ 1.. = client.read(&mut bytes)? {
+            if String::from_utf8_lossy(&bytes[..len]).contains("PEXPIRETIME") {
+                let (gate, opened) = mpsc::channel();
+                drop(gates.send(gate));
+                let _ = opened.recv();
+            }
+            server.write_all(&bytes[..len])?;
+        }
+        server.shutdown(Shutdown::Both)
+    };
+    thread::spawn(move || {
+        for (client, relay) in listener.incoming().flatten().zip(std::iter::repeat_n(relay, 1000)) {
+            thread::spawn(move || relay(client));
+        }
+    });
+    (addr, received)
+}
+
+/// Exports to `file`, and calls `disturb` before the export's `nth` read of values, counted from 0. Asserts that the
+/// export fails with `reason`, and that the file then has the text "earlier".
+#[track_caller]
+fn assert_disturbed_export_fails(
+    node: SocketAddr,
+    (file, flags): (&Path, &str),
+    nth: usize,
+    disturb: impl FnOnce(),
+    reason: &str,
+) {
+    let (proxy, gates) = start_proxy_with_gates(node);
+    let line = format!("export {} --node {proxy}{flags}", file.display());
+    let export = thread::spawn(move || run_cli(&line));
+    let gate = (0..=nth).map(|_| gates.recv_timeout(TEST_TIMEOUT).unwrap()).nth(nth);
+    disturb();
+    drop((gates, gate));
+    let (is_done, text) = export.join().unwrap();
+    assert!(!is_done && text.contains(reason), "{text}");
+    assert_eq!(fs::read(file).unwrap(), b"earlier");
+    assert_eq!(fs::read_dir(file.parent().unwrap()).unwrap().count(), 1, "no temporary file stays");
+}
+
+#[test]
+fn disturbed_export_fails_and_keeps_the_earlier_file() {
+    let (mut cluster, folder) = (ClusterProcess::start(1, &["--replicas", "0"]), tempfile::tempdir().unwrap());
+    let (addr, file) = (cluster.nodes[0].addr(), &*folder.path().join("backup.rdb"));
+    let mut wire = cluster.nodes[0].connect_raw();
+    fill(&mut wire, 0..1);
+    assert_disturbed_export_fails(addr, (file, ""), 0, || fs::write(file, "earlier").unwrap(), "exists already");
+    let flush = || wire.assert_reply("FLUSHALL", "+OK|");
+    assert_disturbed_export_fails(addr, (file, " --replace --verify"), 1, flush, "the source lacks them");
+    fill(&mut wire, 0..1);
+    assert_disturbed_export_fails(addr, (file, " --replace"), 0, || wire.assert_reply("SWAPDB 0 1", "+OK|"), "SWAPDB");
+    let restart = || {
+        cluster.nodes[0].kill();
+        cluster.restart(0);
+    };
+    assert_disturbed_export_fails(addr, (file, " --replace"), 0, restart, "has restarted");
+    (0..2).for_each(|_| _ = cluster.add());
+    cluster.wait_settled(3);
+    fill(&mut cluster.nodes[0].connect_raw(), 0..100);
+    assert_disturbed_export_fails(addr, (file, " --replace"), 0, || cluster.nodes[2].kill(), "have lost their keys");
 }
 
 #[test]

@@ -203,6 +203,24 @@ fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_
 }
 
 #[test]
+fn import_keeps_its_copy_if_the_source_refuses_to_be_read_again() {
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let old = ServerProcess::start(&peer, None, &[]);
+    let mut source = old.connect_raw();
+    fill(&mut source, 0..10);
+    for denial in ["-scan", "-dump", "resetkeys"] {
+        let node = NodeProcess::start_standalone(&[]);
+        source.assert_reply("ACL SETUSER mover on >secret ~* +@all", "+OK|");
+        let line = format!("import redis://mover:secret@{} --node {} --scan", old.addr, node.addr());
+        let mut import = FollowProcess::start(&line);
+        source.query_text(&format!("ACL SETUSER mover {denial}"));
+        source.query_text("CLIENT KILL USER mover");
+        assert!(!import.0.wait().unwrap().success() && import.log().contains("NOPERM"), "{}", import.log());
+        node.connect_raw().assert_reply("DBSIZE", ":10|");
+    }
+}
+
+#[test]
 fn import_from_a_replica_continues_in_the_database_of_its_master() {
     let Some((peer, _)) = reference_servers().pop() else { return };
     let [master, replica] = [(); 2].map(|()| ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS));

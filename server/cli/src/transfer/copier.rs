@@ -216,13 +216,18 @@ impl<'a> Copier<'a> {
         Ok(written)
     }
 
-    /// Called after a reconnect. Fails if keys were copied but the source is now empty: it may have restarted without
-    /// its keys, and a resync would then delete the only copy.
+    /// Called after a reconnect, before the copied keys are deleted for a new copy. Fails if the source could not
+    /// replace them: it has restarted without its keys, or no longer lets this user read them.
     pub(super) fn check_source_has_keys(&mut self) -> Result<()> {
-        if self.written.is_empty() || !self.source()?.key_counts_by_db()?.is_empty() {
+        if self.written.is_empty() {
             return Ok(());
         }
-        let node = &self.source()?.target.node;
+        let source = self.source()?;
+        if let Some(&(db, _)) = source.key_counts_by_db()?.first() {
+            let (keys, _) = source.scan(db, b"0")?;
+            return source.dump(db, &keys[..keys.len().min(1)]).map(drop);
+        }
+        let node = &source.target.node;
         Err(TransferError::Other(format!(
             "{node} is back without any key. The copy stays as it was when the link broke"
         )))
@@ -444,9 +449,12 @@ impl<'a> Copier<'a> {
             .as_ref()
             .map_or(0, ServerConnection::deadline_slack_ms)
             .max(self.destination.deadline_slack_ms());
+        // An exported file is compared with the cluster that it came from.
+        let is_backup = self.job.transfer.is_export && self.source.is_none();
         for (wanted, found) in wanted.iter().zip(&found).filter(|(wanted, _)| wanted.payload.is_some()) {
             let difference = match () {
                 () if !exists_and_not_expiring_soon(wanted) && !exists_and_not_expiring_soon(found) => continue,
+                () if found.payload.is_none() && is_backup => "the source lacks them",
                 () if found.payload.is_none() => "the destination lacks them",
                 () if wanted.payload != found.payload && digest(wanted).is_none_or(|it| Some(it) != digest(found)) => {
                     "their values differ"

@@ -1,13 +1,14 @@
 //! Writes all keys of a cluster to one RDB file.
 //!
 //! A backup must succeed while clients write. So the finished file is checked against a digest of the keys as they were
-//! read. Only `--verify` also compares it with the live cluster.
+//! read. Only `--verify` also compares it with the live cluster. An earlier file stays until all checks have passed.
 
 use std::{
     collections::HashSet,
     fs::{self, File},
     os::unix::fs::OpenOptionsExt,
     path::Path,
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -46,15 +47,44 @@ impl ContentDigest {
     }
 }
 
-/// Exports all keys to a temporary file, reads that back as a check, and only then renames it to `path`.
+/// The fields of INFO that change if a node loses or moves many keys at once, which a SCAN does not notice.
+struct LossIndicators {
+    read_at: Instant,
+    run_id: Option<String>,
+    /// How many slots have begun empty at the node.
+    empty_slots: u64,
+    swapdb_stats: Option<String>,
+}
+
+impl LossIndicators {
+    fn read(source: &mut ServerConnection) -> Result<Self> {
+        Ok(Self {
+            read_at: Instant::now(),
+            run_id: source.info_field("server", "run_id")?,
+            empty_slots: source.info_number("cluster", "cluster_takeovers_cold")?,
+            swapdb_stats: source.info_field("commandstats", "cmdstat_swapdb")?,
+        })
+    }
+
+    /// Fails if the export may have missed keys that existed when these fields were read.
+    fn check_unchanged(&self, source: &mut ServerConnection) -> Result<()> {
+        let now = Self::read(source)?;
+        // After a broken connection `source` may be another member, whose earlier counts are unknown.
+        let is_same_node = now.run_id == self.run_id;
+        let is_young = source.info_number("server", "uptime_in_seconds")? <= self.read_at.elapsed().as_secs();
+        let event = match () {
+            () if !is_same_node && is_young => "the node has restarted",
+            () if now.empty_slots > if is_same_node { self.empty_slots } else { 0 } => "slots have lost their keys",
+            () if now.swapdb_stats.is_some() && now.swapdb_stats != self.swapdb_stats => "a client has sent SWAPDB",
+            () => return Ok(()),
+        };
+        Err(TransferError::Other(format!("{event}, so the export may lack keys. No file was written or replaced")))
+    }
+}
+
+/// Exports all keys to a temporary file, checks that file, and only then renames it to `path`.
 pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
-    if path.metadata().is_ok_and(|file| !file.is_file()) {
-        return Err(file_error(path, "it is no regular file"));
-    }
-    if path.exists() && !job.transfer.replaces {
-        return Err(file_error(path, "it exists already; --replace writes over it"));
-    }
-    let mut source = ServerConnection::connect(&job.transfer.node)?;
+    check_may_write(job, path)?;
     let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
     let file = File::options()
         .write(true)
@@ -62,25 +92,41 @@ pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
         .mode(0o600)
         .open(&temporary)
         .map_err(|error| file_error(path, error))?;
-    let written = write_rdb(job, &mut source, &file, path).and_then(|content| {
-        file.sync_all().map_err(|error| file_error(path, error))?;
-        verify_written_file(job, &temporary, &content)?;
-        source.confirm_no_slot_was_cut_off()?;
-        disk::rename(&temporary, path).map(|()| content.keys).map_err(|error| file_error(path, error))
-    });
+    let written = write_and_check(job, (&file, &temporary), path)
+        .and_then(|()| check_may_write(job, path))
+        .and_then(|()| disk::rename(&temporary, path).map_err(|error| file_error(path, error)));
     if written.is_err() {
         // Ignore a failed cleanup, so that the original error is reported.
         let _ = fs::remove_file(&temporary);
     }
-    let keys = written?;
-    if job.transfer.verifies {
-        Copier::new(job, None, &job.transfer.node, None)?.compare_rdb(&mut open_with_progress(
-            path,
-            &job.report,
-            "verifying",
-        )?)?;
-    } else {
-        job.report.count_compared(keys);
+    written
+}
+
+fn check_may_write(job: &Job<'_>, path: &Path) -> Result<()> {
+    match path.metadata() {
+        Ok(file) if !file.is_file() => Err(file_error(path, "it is no regular file")),
+        Ok(_) if !job.transfer.replaces => Err(file_error(path, "it exists already; --replace writes over it")),
+        _ => Ok(()),
+    }
+}
+
+/// Writes the temporary file, and checks it. `path` is only for error messages.
+fn write_and_check(job: &Job<'_>, (file, temporary): (&File, &Path), path: &Path) -> Result<()> {
+    let mut source = ServerConnection::connect(&job.transfer.node)?;
+    let before = LossIndicators::read(&mut source)?;
+    let content = write_rdb(job, &mut source, file, path)?;
+    file.sync_all().map_err(|error| file_error(path, error))?;
+    verify_written_file(job, temporary, &content)?;
+    source.confirm_no_slot_was_cut_off()?;
+    before.check_unchanged(&mut source)?;
+    if !job.transfer.verifies {
+        job.report.count_compared(content.keys);
+        return Ok(());
+    }
+    let mut written = open_with_progress(temporary, &job.report, "verifying")?;
+    Copier::new(job, None, &job.transfer.node, None)?.compare_rdb(&mut written)?;
+    if job.report.has_differences() {
+        return Err(file_error(path, "it was not written or replaced. Leave out --verify while clients write"));
     }
     Ok(())
 }

@@ -189,6 +189,11 @@ impl ServerConnection {
         Ok(self.info_fields(section)?.into_iter().find(|(name, _)| name == field).map(|(_, value)| value))
     }
 
+    /// A numeric field of INFO. 0 if it is missing.
+    pub(super) fn info_number(&mut self, section: &str, field: &str) -> Result<u64> {
+        Ok(self.info_field(section, field)?.and_then(|number| number.parse().ok()).unwrap_or(0))
+    }
+
     /// Fails if the server is a Rondache on the smaller side of a partition, and some slots have no holder there. Such a
     /// node serves these slots empty, although the other side still has their keys.
     fn check_no_slot_is_cut_off(&mut self) -> Result<()> {

@@ -184,6 +184,10 @@ impl Report {
         add_key_under_reason(&mut self.state.lock().different, how, key);
     }
 
+    pub(super) fn has_differences(&self) -> bool {
+        !self.state.lock().different.is_empty()
+    }
+
     /// Prints the summary. Returns an error if `copied` is one, if keys could not be copied, or if the destination
     /// differs from the source.
     pub(super) fn finish(&self, copied: Result<()>) -> Result<()> {
