@@ -84,7 +84,11 @@ impl Inner {
                     return Err(ClientError::MaybeExecuted { node: link.name(), reason: LinkError::ShutDown });
                 }
             };
-            link.metrics.record(cmd.table_index(), sent_at.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));
+            link.metrics.record(
+                cmd.command_table_index(),
+                sent_at.elapsed(),
+                outcome.as_ref().is_ok_and(Outcome::is_ok),
+            );
             let reply = match outcome {
                 Ok(Outcome::One(value)) => Ok(value),
                 Ok(Outcome::Many(mut values)) => values.pop().ok_or(ClientError::Closed),

@@ -105,7 +105,7 @@ impl Inner {
         };
         let outcome = self.send(link, payload, until).await;
         let took = now.elapsed();
-        link.metrics.record(cmd.table_index(), took, outcome.as_ref().is_ok_and(Outcome::is_ok));
+        link.metrics.record(cmd.command_table_index(), took, outcome.as_ref().is_ok_and(Outcome::is_ok));
         self.record_in_breaker(link, &outcome, took);
         match outcome {
             Ok(Outcome::One(value)) => reply_to_result(value),

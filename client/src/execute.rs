@@ -215,7 +215,7 @@ impl Inner {
                     continue;
                 };
                 let reply = replies.next().map_or_else(|| Err(error.clone()), reply_to_result);
-                group.link.metrics.record(entry.cmd.table_index(), latency, reply.is_ok());
+                group.link.metrics.record(entry.cmd.command_table_index(), latency, reply.is_ok());
                 let may_resend = resends.get(&place).is_some_and(|resend| {
                     *resend == ResendRule::Always || *resend == ResendRule::IfNodeIsGone && is_gone
                 });

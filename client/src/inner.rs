@@ -156,14 +156,14 @@ impl Inner {
     /// connections.
     pub(crate) fn on_refresh_failed(&self, error: &ClientError) {
         let is_unknown = matches!(*self.state.borrow(), State::Unknown);
-        if is_unknown || self.with_topology(Topology::is_refused_by_all) {
+        if is_unknown || self.with_topology(Topology::are_all_nodes_unreachable) {
             self.mark_unreachable(error);
         }
     }
 
     /// If all nodes refuse connections, makes further calls fail at once with `error`, and returns `true`.
     pub(crate) fn mark_unreachable_if_all_refuse(&self, error: &ClientError) -> bool {
-        let is_refused = self.with_topology(Topology::is_refused_by_all);
+        let is_refused = self.with_topology(Topology::are_all_nodes_unreachable);
         if is_refused {
             self.mark_unreachable(error);
         }

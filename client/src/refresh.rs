@@ -141,7 +141,7 @@ impl Drop for RefreshTask {
 /// Reads the topology from a node of the client's cluster. If all its nodes are gone, and a seed now belongs to another
 /// cluster, the client switches to that cluster.
 pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration) -> Result<Topology, ClientError> {
-    let mut failures = match fetch_topology_from_members(inner).await {
+    let mut failures = match fetch_topology_from_any_node(inner).await {
         Ok(topology) => return Ok(topology),
         Err(failures) => failures,
     };
@@ -175,7 +175,7 @@ pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration)
 }
 
 /// Asks nodes until one replies: first those of the current topology, then the seeds, then all other known nodes.
-async fn fetch_topology_from_members(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<NodeLink>, ClientError)>> {
+async fn fetch_topology_from_any_node(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<NodeLink>, ClientError)>> {
     let (mut remaining, mut asked, mut failures) = (nodes_to_query(inner).into_iter(), JoinSet::new(), Vec::new());
     let limit = inner.config.link.connect_timeout * 2;
     loop {

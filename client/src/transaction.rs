@@ -100,9 +100,13 @@ impl Inner {
             }
             let now = Instant::now();
             let outcome = self.send(&link, Payload::Transaction(&all), deadline).await;
-            link.metrics.record(framed.multi.table_index(), now.elapsed(), outcome.as_ref().is_ok_and(Outcome::is_ok));
+            link.metrics.record(
+                framed.multi.command_table_index(),
+                now.elapsed(),
+                outcome.as_ref().is_ok_and(Outcome::is_ok),
+            );
             let error = match outcome {
-                Ok(Outcome::Many(replies)) => match exec_replies(replies) {
+                Ok(Outcome::Many(replies)) => match unpack_exec_reply(replies) {
                     Ok(replies) => return Ok(replies),
                     Err(error) => error,
                 },
@@ -176,7 +180,7 @@ impl MultiExec {
 }
 
 /// Extracts the commands' replies from that of EXEC, the last of `replies`. Returns an error if EXEC has failed.
-pub(crate) fn exec_replies(mut replies: Vec<Value>) -> Result<Vec<Value>, ClientError> {
+pub(crate) fn unpack_exec_reply(mut replies: Vec<Value>) -> Result<Vec<Value>, ClientError> {
     let exec = replies.pop().unwrap_or(Value::Null);
     match reply_to_result(exec) {
         Ok(Value::Array(values)) => Ok(values),

@@ -10,7 +10,7 @@ use crate::{
     error::{ClientError, RequestError},
     pool::PooledConn,
     request::{ResendRule, Routing, bytes_of},
-    transaction::{KeySlots, MultiExec, exec_replies, replies_to_results},
+    transaction::{KeySlots, MultiExec, replies_to_results, unpack_exec_reply},
 };
 
 /// Watched keys of one slot (WATCH). A [`transaction`](Self::transaction) is executed only if no other client has
@@ -146,7 +146,7 @@ impl Watch {
         self.check_same_slot(&cmds)?;
         let framed = MultiExec::new();
         let outcome = self.send(Payload::Transaction(&framed.wrap(&cmds))).await.and_then(|replies| {
-            if matches!(replies.last(), Some(Value::Null)) { Ok(None) } else { exec_replies(replies).map(Some) }
+            if matches!(replies.last(), Some(Value::Null)) { Ok(None) } else { unpack_exec_reply(replies).map(Some) }
         });
         let replies = match outcome {
             Ok(replies) => {

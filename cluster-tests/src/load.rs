@@ -103,12 +103,12 @@ impl Load {
     /// on its own keys in all slots. It checks the values that it reads.
     #[must_use]
     pub fn start(addrs: &[SocketAddr], clients: usize) -> Self {
-        Self::start_named("", addrs, clients)
+        Self::start_with_key_prefix("", addrs, clients)
     }
 
     /// As [`Load::start`], with keys that differ from those of a load with another `name`.
     #[must_use]
-    pub fn start_named(name: &str, addrs: &[SocketAddr], clients: usize) -> Self {
+    pub fn start_with_key_prefix(name: &str, addrs: &[SocketAddr], clients: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let progress = Arc::new(Progress::new(addrs.len() * clients));
         let of = |addr: SocketAddr, keys: String| {

@@ -134,7 +134,7 @@ async fn intercept(attacker: SharedAttacker, own: IpAddr, target: SocketAddr) ->
 }
 
 async fn start_intercepted_cluster(network: &Network, attacker: &SharedAttacker) -> Vec<NodeProcess> {
-    let (own, mut nodes) = (network.own_addr(), Vec::<NodeProcess>::new());
+    let (own, mut nodes) = (network.test_process_addr(), Vec::<NodeProcess>::new());
     for machine in 0..2 {
         let addr = SocketAddr::new(network.addr(machine), ports::find_free());
         intercept(attacker.clone(), own, (addr.ip(), addr.port() + BUS_OFFSET).into()).await.expect("a free port");

@@ -27,7 +27,7 @@ async fn change_node_under_load(
     change: impl FnOnce(&mut ClusterProcess),
 ) {
     let others = Vec::from_iter((0..NODES).filter(|node| *node != at));
-    let clients = Load::start_named(&format!("{}-", seen.answered), &cluster.addrs(&others), 4);
+    let clients = Load::start_with_key_prefix(&format!("{}-", seen.answered), &cluster.addrs(&others), 4);
     clients.wait_for_replies(REPLIES_PER_PHASE).await;
     block_in_place(|| change(cluster));
     clients.wait_for_replies(REPLIES_PER_PHASE).await;

@@ -166,7 +166,7 @@ fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
 /// Reads the configuration again at each signal. `configured` is the configuration at startup.
 async fn reload_config_on_signal(mut signal: Signal, node: Arc<Node>, mut configured: Settings, started_in: PathBuf) {
     while signal.recv().await.is_some() {
-        let read = Settings::from_sources_in(&started_in, env::args_os(), env::vars_os());
+        let read = Settings::from_sources_relative_to(&started_in, env::args_os(), env::vars_os());
         let reloaded = read.map_err(|error| error.to_string()).and_then(|mut read| {
             limits::default_memory_limits_from_container(&mut read);
             reload(&node, &configured, &read).map(|()| read)
@@ -185,7 +185,7 @@ fn check_settings(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     start::enter_dir(&settings)?;
     start::load_and_validate_settings(&mut settings)?;
     let mut warnings = settings.warnings.clone();
-    warnings.extend(settings.implausible_sizes().map(|what| format!("{what}; add a unit")));
+    warnings.extend(settings.implausible_size_warnings().map(|what| format!("{what}; add a unit")));
     warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))?;
     let verdict = if warnings.is_empty() { "have no mistake" } else { "work, but see the warnings" };
     Ok(writeln!(io::stdout(), "The settings {verdict}. Ports and other nodes were not tried.")?)

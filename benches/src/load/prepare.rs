@@ -13,7 +13,7 @@ use crate::net::encode::push_request;
 /// Elements in the list that LRANGE reads.
 pub const LIST_ELEMENTS: usize = 10_000;
 /// Unread entries in the stream that consumers read. Its ids count from 1.
-pub const QUEUE_ENTRIES: u64 = 200_000;
+pub const UNREAD_STREAM_ENTRIES: u64 = 200_000;
 /// Stream entries that are read but not acknowledged before the run. The XACKs then lag this far behind the reads, so
 /// none names an entry whose XREADGROUP is still in flight on another connection.
 const PENDING_ENTRIES: u64 = 10_000;
@@ -70,7 +70,7 @@ pub fn reset_collections(client: &mut Client, mix: &Mix, config: &GeneratorConfi
 
 fn fill_consumer_stream(client: &mut Client) -> Result<()> {
     const BATCH: usize = 1000;
-    for first in (1..=PENDING_ENTRIES + QUEUE_ENTRIES).step_by(BATCH) {
+    for first in (1..=PENDING_ENTRIES + UNREAD_STREAM_ENTRIES).step_by(BATCH) {
         let mut requests = Vec::new();
         (first..).take(BATCH).for_each(|id| push_xadd(&mut requests, b"myqueue", id.to_string().as_bytes()));
         client.pipeline(&requests, BATCH, |_| ())?;

@@ -30,10 +30,10 @@ commands! {
     hgetall<T>(key: impl ToArg) -> T = Cmd::new("HGETALL").arg(key);
     /// Returns the values of several fields, and changes when the fields expire.
     hget_ex<T>(key: impl ToArg, expiry: Expiry, fields: impl ToArgs) -> Vec<Option<T>> =
-        expiry.add_to_getex(Cmd::new("HGETEX").arg(key)).arg("FIELDS").count_and_args(fields);
+        expiry.add_to_getex(Cmd::new("HGETEX").arg(key)).arg("FIELDS").counted_args(fields);
     /// Returns the values of several fields, and removes the fields.
     hget_del<T>(key: impl ToArg, fields: impl ToArgs) -> Vec<Option<T>> =
-        Cmd::new("HGETDEL").arg(key).arg("FIELDS").count_and_args(fields);
+        Cmd::new("HGETDEL").arg(key).arg("FIELDS").counted_args(fields);
     /// Returns all fields.
     hkeys<T>(key: impl ToArg) -> Vec<T> = Cmd::new("HKEYS").arg(key);
     /// Returns all values.
@@ -61,21 +61,21 @@ commands! {
     /// Sets the TTL of fields. Returns for each field: 1 if the TTL was set, 2 if the field expired at once, -2 if it
     /// does not exist.
     hexpire(key: impl ToArg, ttl: Duration, fields: impl ToArgs) -> Vec<i64> =
-        Cmd::new("HPEXPIRE").arg(key).arg(nonzero_millis(ttl)).arg("FIELDS").count_and_args(fields);
+        Cmd::new("HPEXPIRE").arg(key).arg(nonzero_millis(ttl)).arg("FIELDS").counted_args(fields);
     /// Like [`hexpire`], but only on a condition. Also returns 0 for a field that does not meet the condition.
     hexpire_if(key: impl ToArg, ttl: Duration, condition: ExpireIf, fields: impl ToArgs) -> Vec<i64> =
-        Cmd::new("HPEXPIRE").arg(key).arg(nonzero_millis(ttl)).arg(condition).arg("FIELDS").count_and_args(fields);
+        Cmd::new("HPEXPIRE").arg(key).arg(nonzero_millis(ttl)).arg(condition).arg("FIELDS").counted_args(fields);
     /// Sets the time at which fields expire. Returns the same values as [`hexpire`].
     hexpire_at(key: impl ToArg, time: SystemTime, fields: impl ToArgs) -> Vec<i64> =
-        Cmd::new("HPEXPIREAT").arg(key).arg(unix_ms(time)).arg("FIELDS").count_and_args(fields);
+        Cmd::new("HPEXPIREAT").arg(key).arg(unix_ms(time)).arg("FIELDS").counted_args(fields);
     /// Returns the TTL of fields in milliseconds: -1 if a field has none, -2 if it does not exist.
     hpttl(key: impl ToArg, fields: impl ToArgs) -> Vec<i64> =
-        Cmd::new("HPTTL").arg(key).arg("FIELDS").count_and_args(fields);
+        Cmd::new("HPTTL").arg(key).arg("FIELDS").counted_args(fields);
     /// Returns when fields expire, as Unix time in milliseconds: -1 if a field has no TTL, -2 if it does not exist.
     hpexpire_time(key: impl ToArg, fields: impl ToArgs) -> Vec<i64> =
-        Cmd::new("HPEXPIRETIME").arg(key).arg("FIELDS").count_and_args(fields);
+        Cmd::new("HPEXPIRETIME").arg(key).arg("FIELDS").counted_args(fields);
     /// Removes the TTL of fields. Returns for each field: 1 if the TTL was removed, -1 if there was none, -2 if the
     /// field does not exist.
     hpersist(key: impl ToArg, fields: impl ToArgs) -> Vec<i64> =
-        Cmd::new("HPERSIST").arg(key).arg("FIELDS").count_and_args(fields);
+        Cmd::new("HPERSIST").arg(key).arg("FIELDS").counted_args(fields);
 }

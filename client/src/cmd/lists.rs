@@ -51,7 +51,7 @@ commands! {
     /// Removes up to `count` elements from the first list that is not empty. Returns the list's key and the elements.
     /// All lists must be in one slot.
     lmpop<T>(keys: impl ToArgs, side: Side, count: u64) -> Option<(String, Vec<T>)> =
-        Cmd::new("LMPOP").count_and_args(keys).arg(side).arg("COUNT").arg(count);
+        Cmd::new("LMPOP").counted_args(keys).arg(side).arg("COUNT").arg(count);
     /// Removes the first element of the first list that is not empty. Returns the list's key and the element. All lists
     /// must be in one slot.
     ///
@@ -66,5 +66,5 @@ commands! {
         Cmd::new("BLMOVE").arg(from).arg(to).arg(from_side).arg(to_side).arg(timeout.as_secs_f64());
     /// Like [`lmpop`], but waits up to `timeout` for an element. Zero means no limit.
     blmpop<T>(keys: impl ToArgs, side: Side, count: u64, timeout: Duration) -> Option<(String, Vec<T>)> =
-        Cmd::new("BLMPOP").arg(timeout.as_secs_f64()).count_and_args(keys).arg(side).arg("COUNT").arg(count);
+        Cmd::new("BLMPOP").arg(timeout.as_secs_f64()).counted_args(keys).arg(side).arg("COUNT").arg(count);
 }

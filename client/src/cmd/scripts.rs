@@ -7,16 +7,16 @@ use crate::{Bytes, Cmd, ToArg, ToArgs, Value};
 commands! {
     /// Executes a script. Its keys must be in one slot. Use `()` for no keys or no arguments.
     eval<T>(script: &str, keys: impl ToArgs, args: impl ToArgs) -> T =
-        Cmd::new("EVAL").arg(script).count_and_args(keys).add_args(args);
+        Cmd::new("EVAL").arg(script).counted_args(keys).add_args(args);
     /// Like [`eval`], for a script that only reads.
     eval_ro<T>(script: &str, keys: impl ToArgs, args: impl ToArgs) -> T =
-        Cmd::new("EVAL_RO").arg(script).count_and_args(keys).add_args(args);
+        Cmd::new("EVAL_RO").arg(script).counted_args(keys).add_args(args);
     /// Executes a loaded script by its SHA-1 digest.
     evalsha<T>(digest: &str, keys: impl ToArgs, args: impl ToArgs) -> T =
-        Cmd::new("EVALSHA").arg(digest).count_and_args(keys).add_args(args);
+        Cmd::new("EVALSHA").arg(digest).counted_args(keys).add_args(args);
     /// Like [`evalsha`], for a script that only reads.
     evalsha_ro<T>(digest: &str, keys: impl ToArgs, args: impl ToArgs) -> T =
-        Cmd::new("EVALSHA_RO").arg(digest).count_and_args(keys).add_args(args);
+        Cmd::new("EVALSHA_RO").arg(digest).counted_args(keys).add_args(args);
     /// Loads a script, and returns its SHA-1 digest.
     script_load(script: &str) -> String = Cmd::new("SCRIPT").arg("LOAD").arg(script);
     /// Returns for each digest whether its script is loaded.
@@ -29,10 +29,10 @@ commands! {
     script_kill() -> () = Cmd::new("SCRIPT").arg("KILL");
     /// Calls a function of a loaded library. Its keys must be in one slot.
     fcall<T>(function: &str, keys: impl ToArgs, args: impl ToArgs) -> T =
-        Cmd::new("FCALL").arg(function).count_and_args(keys).add_args(args);
+        Cmd::new("FCALL").arg(function).counted_args(keys).add_args(args);
     /// Like [`fcall`], for a function that only reads.
     fcall_ro<T>(function: &str, keys: impl ToArgs, args: impl ToArgs) -> T =
-        Cmd::new("FCALL_RO").arg(function).count_and_args(keys).add_args(args);
+        Cmd::new("FCALL_RO").arg(function).counted_args(keys).add_args(args);
     /// Loads a library of functions, and returns its name. Fails if the library exists and `replace` is false.
     function_load(code: &str, replace: bool) -> String =
         Cmd::new("FUNCTION").arg("LOAD").flag("REPLACE", replace).arg(code);

@@ -38,5 +38,5 @@ commands! {
     sdiffstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("SDIFFSTORE").arg(to).add_args(keys);
     /// Returns the number of members that are in all sets. Counts up to `limit`; 0 means no limit.
     sintercard(keys: impl ToArgs, limit: u64) -> u64 =
-        Cmd::new("SINTERCARD").count_and_args(keys).arg("LIMIT").arg(limit);
+        Cmd::new("SINTERCARD").counted_args(keys).arg("LIMIT").arg(limit);
 }

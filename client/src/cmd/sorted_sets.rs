@@ -62,7 +62,7 @@ commands! {
     /// Removes up to `count` members from the first set that is not empty: those with the greatest scores if `greatest`
     /// is true, otherwise those with the smallest. Returns the set's key and the members.
     zmpop<T>(keys: impl ToArgs, greatest: bool, count: u64) -> Option<(String, Vec<(T, f64)>)> =
-        Cmd::new("ZMPOP").count_and_args(keys).arg(min_or_max_keyword(greatest)).arg("COUNT").arg(count);
+        Cmd::new("ZMPOP").counted_args(keys).arg(min_or_max_keyword(greatest)).arg("COUNT").arg(count);
     /// Returns random members. A positive `count` returns up to that many different members. A negative one returns
     /// exactly that many, possibly with repetitions.
     zrandmember<T>(key: impl ToArg, count: i64) -> Vec<T> = Cmd::new("ZRANDMEMBER").arg(key).arg(count);
@@ -77,33 +77,33 @@ commands! {
         Cmd::new("BZPOPMAX").add_args(keys).arg(timeout.as_secs_f64());
     /// Like [`zmpop`], but waits up to `timeout` for a member. Zero means no limit.
     bzmpop<T>(keys: impl ToArgs, greatest: bool, count: u64, timeout: Duration) -> Option<(String, Vec<(T, f64)>)> =
-        Cmd::new("BZMPOP").arg(timeout.as_secs_f64()).count_and_args(keys).arg(min_or_max_keyword(greatest)).arg("COUNT").arg(count);
+        Cmd::new("BZMPOP").arg(timeout.as_secs_f64()).counted_args(keys).arg(min_or_max_keyword(greatest)).arg("COUNT").arg(count);
     /// Returns the members that are in at least one of the sets.
-    zunion<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZUNION").count_and_args(keys);
+    zunion<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZUNION").counted_args(keys);
     /// Like [`zunion`], but also returns the sums of the scores.
-    zunion_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZUNION").count_and_args(keys).arg("WITHSCORES");
+    zunion_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZUNION").counted_args(keys).arg("WITHSCORES");
     /// Returns the members that are in all sets.
-    zinter<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZINTER").count_and_args(keys);
+    zinter<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZINTER").counted_args(keys);
     /// Like [`zinter`], but also returns the sums of the scores.
-    zinter_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZINTER").count_and_args(keys).arg("WITHSCORES");
+    zinter_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZINTER").counted_args(keys).arg("WITHSCORES");
     /// Returns the number of members that are in all sets. Counts up to `limit`; 0 means no limit.
-    zintercard(keys: impl ToArgs, limit: u64) -> u64 = Cmd::new("ZINTERCARD").count_and_args(keys).arg("LIMIT").arg(limit);
+    zintercard(keys: impl ToArgs, limit: u64) -> u64 = Cmd::new("ZINTERCARD").counted_args(keys).arg("LIMIT").arg(limit);
     /// Returns the members of the first set that are in none of the others.
-    zdiff<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZDIFF").count_and_args(keys);
+    zdiff<T>(keys: impl ToArgs) -> Vec<T> = Cmd::new("ZDIFF").counted_args(keys);
     /// Like [`zdiff`], but also returns the scores.
-    zdiff_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZDIFF").count_and_args(keys).arg("WITHSCORES");
+    zdiff_with_scores<T>(keys: impl ToArgs) -> Vec<(T, f64)> = Cmd::new("ZDIFF").counted_args(keys).arg("WITHSCORES");
     /// Stores the result of [`zunion`], and returns the number of its members.
-    zunionstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZUNIONSTORE").arg(to).count_and_args(keys);
+    zunionstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZUNIONSTORE").arg(to).counted_args(keys);
     /// Like [`zunionstore`], but multiplies the scores of each set by a weight, and combines them with `aggregate`.
     zunionstore_weighted(to: impl ToArg, sets: impl IntoIterator<Item = (impl ToArg, f64)>, aggregate: Aggregate) -> u64 =
         with_weighted_sets(Cmd::new("ZUNIONSTORE").arg(to), sets, aggregate);
     /// Stores the result of [`zinter`], and returns the number of its members.
-    zinterstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZINTERSTORE").arg(to).count_and_args(keys);
+    zinterstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZINTERSTORE").arg(to).counted_args(keys);
     /// Like [`zinterstore`], but multiplies the scores of each set by a weight, and combines them with `aggregate`.
     zinterstore_weighted(to: impl ToArg, sets: impl IntoIterator<Item = (impl ToArg, f64)>, aggregate: Aggregate) -> u64 =
         with_weighted_sets(Cmd::new("ZINTERSTORE").arg(to), sets, aggregate);
     /// Stores the result of [`zdiff`], and returns the number of its members.
-    zdiffstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZDIFFSTORE").arg(to).count_and_args(keys);
+    zdiffstore(to: impl ToArg, keys: impl ToArgs) -> u64 = Cmd::new("ZDIFFSTORE").arg(to).counted_args(keys);
 }
 
 fn with_bounds(cmd: Cmd, (min, max): (ScoreBound, ScoreBound)) -> Cmd {
@@ -116,5 +116,5 @@ fn min_or_max_keyword(greatest: bool) -> &'static str {
 
 fn with_weighted_sets(cmd: Cmd, sets: impl IntoIterator<Item = (impl ToArg, f64)>, aggregate: Aggregate) -> Cmd {
     let (keys, weights): (Vec<_>, Vec<f64>) = sets.into_iter().unzip();
-    cmd.count_and_args(keys).arg("WEIGHTS").add_args(weights).arg("AGGREGATE").arg(aggregate)
+    cmd.counted_args(keys).arg("WEIGHTS").add_args(weights).arg("AGGREGATE").arg(aggregate)
 }

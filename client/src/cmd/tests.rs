@@ -26,7 +26,7 @@ const FAMILIES_WITHOUT_FUNCTIONS: &[(Group, &str)] = &[
     (Group::Server, "for operators"),
 ];
 
-const WITHOUT: &[(&str, &str)] = &[
+const COMMANDS_WITHOUT_FUNCTIONS: &[(&str, &str)] = &[
     ("expire", "expire, in milliseconds"),
     ("expireat", "expire_at, in milliseconds"),
     ("expiretime", "pexpire_time"),
@@ -74,7 +74,7 @@ fn is_exempt(spec: &CommandSpec, full_name: &str) -> bool {
     spec.deprecated.is_some()
         || full_name.ends_with(" help")
         || FAMILIES_WITHOUT_FUNCTIONS.iter().any(|(group, _)| *group == spec.group)
-        || WITHOUT.iter().any(|(name, _)| *name == full_name)
+        || COMMANDS_WITHOUT_FUNCTIONS.iter().any(|(name, _)| *name == full_name)
 }
 
 #[test]
@@ -103,6 +103,6 @@ fn no_command_has_both_a_function_and_a_reason_to_have_none() {
         let (name, sub) = name.split_once(' ').map_or((name, None), |(name, sub)| (name, Some(sub)));
         has_function(name, sub)
     };
-    let both: Vec<_> = WITHOUT.iter().filter(is_both).collect();
+    let both: Vec<_> = COMMANDS_WITHOUT_FUNCTIONS.iter().filter(is_both).collect();
     assert!(both.is_empty(), "{both:?}");
 }

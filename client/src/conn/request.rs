@@ -127,7 +127,7 @@ impl Future for Request<'_> {
                 Ok(Some(outcome)) => Ok(outcome),
                 Err(refusal) => Err(refusal),
             },
-            State::Waiting(slot) => match this.conn.queue().poll_slot(slot, cx.waker()) {
+            State::Waiting(slot) => match this.conn.queue().poll_reply_slot(slot, cx.waker()) {
                 Some(outcome) => Ok(outcome),
                 None => return Poll::Pending,
             },

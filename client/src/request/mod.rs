@@ -119,7 +119,7 @@ impl Cmd {
     }
 
     /// Adds the number of arguments, and then the arguments.
-    pub(crate) fn count_and_args(self, args: impl ToArgs) -> Self {
+    pub(crate) fn counted_args(self, args: impl ToArgs) -> Self {
         let args = Self::without_name().add_args(args);
         self.arg(args.argc).append(&args)
     }
@@ -211,13 +211,13 @@ impl Cmd {
 
     /// Returns the index in the command table.
     #[inline]
-    pub(crate) fn table_index(&self) -> Option<u16> {
+    pub(crate) fn command_table_index(&self) -> Option<u16> {
         (self.index != UNKNOWN_COMMAND).then_some(self.index)
     }
 
     /// Returns the command table's entry for the top-level command: that of OBJECT for `OBJECT ENCODING`.
     pub(crate) fn parent_spec(&self) -> Option<&'static CommandSpec> {
-        self.table_index().map(command::spec)
+        self.command_table_index().map(command::spec)
     }
 
     /// Returns the condition under which the command may be resent after an attempt with an unknown outcome.

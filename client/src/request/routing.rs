@@ -46,7 +46,7 @@ impl Cmd {
         // The most frequent case: a command with one key at a fixed index.
         if spec.single_key && spec.first_key > 0 {
             let key = self.get(usize::try_from(spec.first_key).unwrap_or(0));
-            return key.map(|key| Routing::Slot(db.slot_of(key))).ok_or_else(|| self.wrong_arguments());
+            return key.map(|key| Routing::Slot(db.slot_of(key))).ok_or_else(|| self.invalid_arguments_error());
         }
         self.route_by_all_keys(db, spec)
     }
@@ -61,7 +61,7 @@ impl Cmd {
             let found = db.slot_of(arg(key.index));
             differ |= *slot.get_or_insert(found) != found;
         })
-        .map_err(|_| self.wrong_arguments())?;
+        .map_err(|_| self.invalid_arguments_error())?;
         match slot {
             None => Ok(Routing::Any),
             Some(slot) if !differ => Ok(Routing::Slot(slot)),
@@ -73,7 +73,7 @@ impl Cmd {
 
     /// Splits a command whose routing is [`Routing::Split`] into one part for each slot.
     pub(crate) fn split(&self) -> Result<SplitCommand, RequestError> {
-        let wrong = || self.wrong_arguments();
+        let wrong = || self.invalid_arguments_error();
         let spec = self.parent_spec().ok_or_else(wrong)?;
         let merge = reply_merge_rule(spec).ok_or_else(wrong)?;
         let first = usize::try_from(spec.legacy_keys.first).map_err(|_| wrong())?.max(1);
@@ -100,7 +100,7 @@ impl Cmd {
         Ok(SplitCommand { parts, merge, keys: order.len() })
     }
 
-    fn wrong_arguments(&self) -> RequestError {
+    fn invalid_arguments_error(&self) -> RequestError {
         RequestError::Arguments(String::from_utf8_lossy(self.name()).into_owned())
     }
 

@@ -276,7 +276,7 @@ impl Topology {
     }
 
     /// Whether the last attempts to connect have failed for all nodes.
-    pub(crate) fn is_refused_by_all(&self) -> bool {
+    pub(crate) fn are_all_nodes_unreachable(&self) -> bool {
         self.entries.iter().chain(&self.nodes).all(|link| link.last_connects_failed())
     }
 

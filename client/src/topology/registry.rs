@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The limit on known nodes. When it is reached, the nodes that no topology and no running call uses are removed.
-const LINKS_MAX: usize = 1024;
+const KNOWN_NODES_SOFT_LIMIT: usize = 1024;
 
 /// The known nodes by address. Old nodes are kept, so that the client can reconnect through them if all seeds and all
 /// nodes of the topology are lost.
@@ -45,7 +45,7 @@ impl NodeRegistry {
         if let Some(link) = links.get(addr) {
             return link.clone();
         }
-        if links.len() >= LINKS_MAX {
+        if links.len() >= KNOWN_NODES_SOFT_LIMIT {
             links.retain(|_, link| Arc::strong_count(link) > 1);
         }
         let conn = |config: &Arc<LinkConfig>| Conn::new(addr.clone(), config.clone(), self.runtime.clone());

@@ -45,7 +45,7 @@ impl Network {
         }
         let mut network = Self { subnet, tag: format!("rd{subnet}"), addrs: Vec::new() };
         network.addrs = (0..machines).map(|at| network.host_addr(10 + at as u8)).collect();
-        let (bridge, own) = (network.bridge_name(), network.own_addr());
+        let (bridge, own) = (network.bridge_name(), network.test_process_addr());
         run_ip(&format!("addr add {own}/24 dev {bridge}"))?;
         run_ip(&format!("link set {bridge} up"))?;
         for at in 0..machines {
@@ -71,7 +71,7 @@ impl Network {
 
     /// The address at which the machines reach this process.
     #[must_use]
-    pub fn own_addr(&self) -> IpAddr {
+    pub fn test_process_addr(&self) -> IpAddr {
         self.host_addr(1)
     }
 

@@ -180,13 +180,13 @@ impl<S: Read + Write> Wire<S> {
     }
 
     /// Reads replies until the node closes the connection. Returns the last one as text.
-    pub fn last_reply(&mut self) -> String {
+    pub fn last_reply_before_close(&mut self) -> String {
         std::iter::from_fn(|| self.reply()).last().as_ref().map(text_of).unwrap_or_default()
     }
 
     /// Reads until the node closes the connection.
     #[track_caller]
-    pub fn skip_to_end(&mut self) {
+    pub fn skip_until_closed(&mut self) {
         len_or_zero_if_closed(self.stream.read_to_end(&mut Vec::new()));
     }
 

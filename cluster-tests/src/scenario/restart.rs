@@ -68,7 +68,7 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let mut report = Report::default();
     for restarted in 0..NODES {
         let staying: Vec<usize> = (0..NODES).filter(|node| *node != restarted).collect();
-        let clients = Load::start_named(&format!("{restarted}-"), &cluster.addrs(&staying), plan.clients);
+        let clients = Load::start_with_key_prefix(&format!("{restarted}-"), &cluster.addrs(&staying), plan.clients);
         clients.wait_for_replies(plan.answers).await;
         let began = Instant::now();
         tokio::task::block_in_place(|| {

@@ -131,7 +131,7 @@ async fn run_change_with_blocked_clients(cluster: &mut ClusterProcess, change: C
             });
         }
     }
-    await_blocked(cluster, &mut waiters).await?;
+    wait_until_all_blocked(cluster, &mut waiters).await?;
     let owners_before = owner_of_each_key(cluster).await?;
     let living: Vec<usize> =
         ENTRY_NODES.into_iter().filter(|at| change != Change::Kill || *at != FAILING_NODE).collect();
@@ -185,7 +185,7 @@ async fn read_popped_element(conn: &mut Conn) -> Result<String, WireError> {
 }
 
 /// Waits until all clients are blocked at the owners of their keys.
-async fn await_blocked(cluster: &mut ClusterProcess, waiters: &mut JoinSet<Waiter>) -> Result<(), WireError> {
+async fn wait_until_all_blocked(cluster: &mut ClusterProcess, waiters: &mut JoinSet<Waiter>) -> Result<(), WireError> {
     let mut conns = Vec::new();
     for node in cluster.nodes.iter_mut().filter_map(|node| node.is_running().then_some(node)) {
         conns.push(Conn::open(node.addr()).await?);

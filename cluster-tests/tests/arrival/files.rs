@@ -239,7 +239,7 @@ fn export_leaves_out_no_database_during_a_failover_or_at_another_port() {
 }
 
 /// Exports over an earlier backup, and asserts that this fails and keeps that file. Returns the tool's output.
-fn refused_export(node: &NodeProcess) -> String {
+fn assert_export_fails(node: &NodeProcess) -> String {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "earlier").unwrap();
     let (is_done, text) = run_cli(&format!("export {} --replace --node {}", file.path().display(), node.addr()));
@@ -334,7 +334,7 @@ fn export_without_a_quorum_succeeds_only_if_every_slot_has_a_holder() {
             assert!(is_done && text.contains("100 keys"), "{text}");
         } else {
             wait_until("the others are dead", || survivor.status()["live_members"] == 1);
-            assert!(refused_export(survivor).contains("has no quorum"));
+            assert!(assert_export_fails(survivor).contains("has no quorum"));
         }
     }
 }
@@ -352,7 +352,7 @@ fn export_fails_at_one_of_two_nodes_that_has_dropped_its_keys() {
     second.freeze();
     first.thaw();
     wait_until("the first node has given up its keys", || first.status()["takeovers"]["cold"] != 0);
-    assert!(refused_export(first).contains("has no quorum"));
+    assert!(assert_export_fails(first).contains("has no quorum"));
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn export_fails_at_one_of_two_nodes_that_has_dropped_its_keys() {
 fn export_from_a_node_that_is_in_no_cluster_fails() {
     let mut node = NodeProcess::start(&["--join".to_owned(), format!("127.0.0.1:{}", ports::find_free())]);
     node.wait_until("it listens", |node| node.admin_get("/livez").is_ok());
-    let text = refused_export(&node);
+    let text = assert_export_fails(&node);
     assert!(text.contains("CLUSTERDOWN") || text.contains("TRYAGAIN"), "{text}");
 }
 

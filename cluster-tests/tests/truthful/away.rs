@@ -34,7 +34,7 @@ impl Machines {
     }
 
     /// Cuts the first `side` machines off, and waits until all nodes have noticed it.
-    fn partition_off_first(&mut self, side: usize) {
+    fn partition_off_first_machines(&mut self, side: usize) {
         self.pairs_across_partition(side).for_each(|(left, right)| self.network.cut_link(left, right).expect("a cut"));
         let (first, others) = self.nodes.split_at_mut(side);
         for side in [first, others] {
@@ -53,7 +53,7 @@ impl Machines {
 #[ignore = ".ci/ignored incidents"]
 fn deletions_of_one_pair_outlast_a_partition() {
     let Some(mut machines) = Machines::start(4, &[]) else { return };
-    machines.partition_off_first(2);
+    machines.partition_off_first_machines(2);
     run_on_keys(&machines.nodes[0], "DEL", 0..2_000, None);
     machines.heal(2);
     wait_until_slot_tables_agree(&mut machines.nodes);
@@ -69,7 +69,7 @@ fn deletions_of_one_pair_outlast_a_partition() {
 fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     for round in 0..4 {
-        machines.partition_off_first(1);
+        machines.partition_off_first_machines(1);
         run_on_keys(&machines.nodes[0], "DEL", round * 500..(round + 1) * 500, None);
         machines.heal(1);
         wait_for_live_members(&mut machines.nodes[0], 3);
@@ -86,7 +86,7 @@ fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
 #[ignore = ".ci/ignored incidents"]
 fn node_that_leaves_while_it_is_cut_off_waits_to_report_its_deletions() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
-    machines.partition_off_first(1);
+    machines.partition_off_first_machines(1);
     run_on_keys(&machines.nodes[0], "DEL", 0..2_000, None);
     let reply = machines.nodes[0].connect_raw().query_text("FLUSHDB");
     assert!(reply == "OK" || reply.starts_with("UNKNOWN"), "{reply}");
@@ -102,7 +102,7 @@ fn partition_costs_no_key_under_majority() {
     let Some(mut machines) = Machines::start(5, &["--partition-policy", "majority", "--write-acks", "1"]) else {
         return;
     };
-    machines.partition_off_first(2);
+    machines.partition_off_first_machines(2);
     assert!(
         machines.nodes[0]
             .connect_raw()
@@ -119,7 +119,7 @@ fn partition_costs_no_key_under_majority() {
 #[ignore = ".ci/ignored incidents"]
 fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
     let Some(mut machines) = Machines::start(3, &["--forget-after", "2s"]) else { return };
-    machines.partition_off_first(1);
+    machines.partition_off_first_machines(1);
     machines.nodes[1].wait_until("forgets the node", |node| node.log().contains("a dead member is forgotten"));
     run_on_keys(&machines.nodes[1], "DEL", 0..1_000, None);
     machines.heal(1);
@@ -159,7 +159,7 @@ fn cache_that_was_filled_during_a_partition_is_invalidated() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     let (mut caching, _) = Wire::connect_resp3(machines.nodes[0].addr());
     assert_eq!(caching.query_text("CLIENT TRACKING ON"), "OK");
-    machines.partition_off_first(1);
+    machines.partition_off_first_machines(1);
     run_on_keys(&machines.nodes[1], "MSET", 0..100, Some("new"));
     run_on_keys(&machines.nodes[0], "MGET", 0..3_000, None);
     assert!((0..100).any(|key| caching.query_text(&format!("GET key:{key}")) == "old"));

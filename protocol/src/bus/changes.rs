@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::replicate::SlotPosition;
 
 /// The number of epochs that a [`EpochHistory`] keeps.
-pub const HISTORY_LEN_MAX: usize = 6;
+pub const HISTORY_EPOCHS_MAX: usize = 6;
 
 /// The most changes of a slot that are sent to another node. One [`Kind::Flush`] ("any key may differ") replaces the
 /// rest.
@@ -40,7 +40,7 @@ impl EpochHistory {
     /// Records that an epoch begins.
     pub fn begin_epoch(&mut self, start: SlotPosition) {
         self.0.insert(0, start);
-        self.0.truncate(HISTORY_LEN_MAX);
+        self.0.truncate(HISTORY_EPOCHS_MAX);
     }
 
     /// Each epoch with the count of effects at its end. `seq` is the present count.
@@ -149,7 +149,7 @@ impl ChangeList {
 
     /// The keys that this node must delete, because `loser`, a rival owner that gave up the slot, has changed them.
     #[must_use]
-    pub fn outdated_by(&self, loser: &Self) -> OutdatedKeys {
+    pub fn keys_outdated_by(&self, loser: &Self) -> OutdatedKeys {
         let mut outdated = OutdatedKeys::default();
         let note = |ages: &mut HashMap<(u8, Option<u64>), u32>, change: &Change| {
             let hash = (change.kind != Kind::Flush).then_some(change.hash);
@@ -174,7 +174,7 @@ impl ChangeList {
 }
 
 /// The keys that a slot's winning owner must delete after a partition, because the losing owner has changed them. See
-/// [`ChangeList::outdated_by`].
+/// [`ChangeList::keys_outdated_by`].
 #[derive(Debug, Default)]
 pub struct OutdatedKeys {
     /// The age in ms of the losing owner's latest change, by database and key hash. The hash is `None` for a flush.
@@ -240,7 +240,7 @@ mod tests {
         let theirs = [(1, 4, 90, Replace), (2, 6, 50, Replace), (3, 7, 50, Absent), (4, 7, 50, Edit), (5, 8, 9, Touch)];
         let loser = change_list(&[(1, 0)], 8, &theirs);
         let winner = change_list(&[(1, 0), (2, 5)], 8, &[(3, 6, 60, Replace), (2, 7, 40, Replace), (4, 8, 40, Edit)]);
-        let outdated = winner.outdated_by(&loser);
+        let outdated = winner.keys_outdated_by(&loser);
         assert_eq!(Vec::from_iter((1..=5).filter(|hash| outdated.contains(0, *hash))), [3, 4]);
         assert!(!outdated.contains(1, 3) && !outdated.affects_database(1));
     }
@@ -249,7 +249,7 @@ mod tests {
     fn flush_outdates_every_key_that_was_not_replaced_after_it() {
         let loser = change_list(&[(1, 0)], 6, &[(0, 6, 50, Kind::Flush)]);
         let winner = change_list(&[(1, 0), (2, 5)], 6, &[(2, 6, 40, Kind::Replace)]);
-        let outdated = winner.outdated_by(&loser);
+        let outdated = winner.keys_outdated_by(&loser);
         assert!(outdated.contains(0, 1) && !outdated.contains(0, 2));
         assert!(winner.differing_keys(&loser).is_none());
     }

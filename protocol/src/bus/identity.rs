@@ -47,7 +47,7 @@ pub struct WriteId {
     /// Identifies the sender: a random value that each worker of an entry node draws at its start.
     pub origin: u64,
     /// The low 56 bits count that worker's remote requests, from 1. The top byte says how far back retries can still
-    /// come: see [`WriteId::number_with_window`].
+    /// come: see [`WriteId::number_with_retry_window`].
     pub number: u64,
 }
 
@@ -61,7 +61,7 @@ impl WriteId {
     /// request whose counter is at least 2^w below this one's will never be retried. `w` is computed from `settled`,
     /// the counter of the oldest request that may still be retried. An id with `w` = 0 lets no reply be forgotten, and
     /// no later id lets its own reply be forgotten.
-    pub fn number_with_window(counts: std::ops::Range<u64>, settled: u64) -> u64 {
+    pub fn number_with_retry_window(counts: std::ops::Range<u64>, settled: u64) -> u64 {
         let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
         u64::from(window) << Self::COUNT_BITS | counts.start
     }

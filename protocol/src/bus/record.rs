@@ -59,8 +59,8 @@ impl RecordCipher {
         Ok(HEAD_LEN + len)
     }
 
-    /// Decrypts a whole record, as [`first_complete`] returns it, into `out`, and returns the payload's length. Fastest
-    /// if `out` is as long as the record.
+    /// Decrypts a whole record, as [`first_complete_record`] returns it, into `out`, and returns the payload's length.
+    /// Fastest if `out` is as long as the record.
     ///
     /// # Errors
     /// `record` is not the next record that the other side has sent, or the payload does not fit.
@@ -76,7 +76,7 @@ impl RecordCipher {
 
 /// The first record of `bytes`, or `None` if it is not complete yet.
 #[must_use]
-pub fn first_complete(bytes: &[u8]) -> Option<&[u8]> {
+pub fn first_complete_record(bytes: &[u8]) -> Option<&[u8]> {
     let (head, _) = bytes.split_first_chunk::<HEAD_LEN>()?;
     bytes.get(..HEAD_LEN + usize::from(u16::from_be_bytes(*head)))
 }

@@ -331,7 +331,7 @@ impl CommandSpec {
 
     /// Whether the command ends in key-value pairs, and a call with `argc` arguments lacks the last value.
     #[must_use]
-    pub const fn lacks_last_value(&self, argc: usize) -> bool {
+    pub const fn has_key_without_value(&self, argc: usize) -> bool {
         matches!(self.legacy_keys, LegacyKeys { first: 1, last: -1, step: 2 }) && argc.is_multiple_of(2)
     }
 

@@ -91,7 +91,7 @@ pub enum ConnectionEffect {
 impl ConnectionEffect {
     /// Whether an open transaction queues the command. Other commands run at once.
     #[must_use]
-    pub const fn is_queued(self) -> bool {
+    pub const fn is_queued_in_transaction(self) -> bool {
         !matches!(self, Self::Queues | Self::Executes | Self::Watches | Self::Resets)
     }
 

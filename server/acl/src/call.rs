@@ -33,7 +33,7 @@ impl<'a> Call<'a> {
             && let Some((place, subcommand)) = spec.subcommand(args.get(1))
         {
             call.spec = subcommand;
-            call.slot = table::subcommand_counters(index).start + place as u16;
+            call.slot = table::subcommand_counter_indexes(index).start + place as u16;
         }
         call
     }

@@ -307,7 +307,7 @@ impl Pattern {
 const COMMAND_SET_WORDS: usize = 16;
 
 /// A set of commands and subcommands. Each has one bit, at the index of its counter: see
-/// [`table::subcommand_counter`].
+/// [`table::subcommand_counter_index`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommandSet([u64; COMMAND_SET_WORDS]);
 
@@ -347,10 +347,12 @@ impl ResolvedCommand {
         let (command, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub)));
         let index = command::lookup(command.as_bytes())?;
         match subcommand {
-            None => Some(Self { slot: index, subcommands: table::subcommand_counters(index), is_subcommand: false }),
+            None => {
+                Some(Self { slot: index, subcommands: table::subcommand_counter_indexes(index), is_subcommand: false })
+            }
             Some(subcommand) => {
                 let (place, _) = command::spec(index).subcommand(subcommand.as_bytes())?;
-                let slot = table::subcommand_counters(index).start + place as u16;
+                let slot = table::subcommand_counter_indexes(index).start + place as u16;
                 Some(Self { slot, subcommands: 0..0, is_subcommand: true })
             }
         }
@@ -371,7 +373,7 @@ pub fn category(name: &str) -> Option<AclCategories> {
 pub(crate) fn command_bits_of(category: AclCategories) -> impl Iterator<Item = u16> {
     (0_u16..).zip(command::all()).flat_map(move |(index, spec)| {
         let own = spec.acl.contains(category);
-        let subcommands = table::subcommand_counters(index).zip(spec.subcommands);
+        let subcommands = table::subcommand_counter_indexes(index).zip(spec.subcommands);
         let chosen = subcommands.filter(move |(_, sub)| own || sub.acl.contains(category)).map(|(slot, _)| slot);
         own.then_some(index).into_iter().chain(chosen)
     })

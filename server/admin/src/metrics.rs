@@ -57,7 +57,11 @@ fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     )?;
     let uptime_ms = clock::unix_ms().saturating_sub(node.started_ms);
     out.gauge("uptime_seconds", "Time since the node started.", uptime_ms as f64 / 1000.0)?;
-    out.counter("cpu_seconds", "Processor time.", os::processor_time().iter().sum::<Duration>().as_secs_f64())?;
+    out.counter(
+        "cpu_seconds",
+        "Processor time.",
+        os::user_and_system_cpu_time().iter().sum::<Duration>().as_secs_f64(),
+    )?;
     node.tls.expiry_s().map_or(Ok(()), |expiry_s| {
         out.gauge("tls_certificate_expiry_timestamp_seconds", "When the first certificate of the chain ends.", expiry_s)
     })

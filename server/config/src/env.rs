@@ -5,7 +5,7 @@ use std::{ffi::OsString, path::PathBuf};
 use crate::source::{RawSetting, SettingSource};
 
 const PREFIX: &str = "RONDACHE_";
-const CONFIG_FILE_SUFFIX: &str = "CONFIG";
+const CONFIG_PATH_VARIABLE_SUFFIX: &str = "CONFIG";
 
 /// The settings in an environment.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(crate) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
     let mut environment = Environment::default();
     for (variable, value) in variables {
         let Some(name) = variable.to_str().and_then(|variable| variable.strip_prefix(PREFIX)) else { continue };
-        if name == CONFIG_FILE_SUFFIX {
+        if name == CONFIG_PATH_VARIABLE_SUFFIX {
             environment.file = Some(value.into());
             continue;
         }

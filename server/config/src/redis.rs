@@ -311,7 +311,8 @@ mod tests {
     fn settings_from(files: &[(&str, &str)], args: &[&str]) -> Result<Settings, String> {
         let dir = tempfile::tempdir().unwrap();
         files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
-        Settings::from_sources_in(dir.path(), args.iter().map(OsString::from), []).map_err(|error| error.to_string())
+        Settings::from_sources_relative_to(dir.path(), args.iter().map(OsString::from), [])
+            .map_err(|error| error.to_string())
     }
 
     fn parameter_value(settings: &Settings, name: &str) -> String {

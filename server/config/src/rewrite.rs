@@ -30,7 +30,7 @@ pub fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
         let (base, args) = (Path::new(&settings.dir), ["redis-server".into(), path.into()]);
         redis::rewritten_conf_text(
             &text,
-            &Settings::from_sources_in(base, args, []).map_err(io::Error::other)?,
+            &Settings::from_sources_relative_to(base, args, []).map_err(io::Error::other)?,
             settings,
         )
     } else {

@@ -345,7 +345,7 @@ impl Settings {
     }
 
     /// One sentence for each size that is so small that its unit was probably forgotten.
-    pub fn implausible_sizes(&self) -> impl Iterator<Item = String> {
+    pub fn implausible_size_warnings(&self) -> impl Iterator<Item = String> {
         let sizes = [
             ("maxmemory", self.maxmemory_bytes, 1 << 20),
             ("maxmemory-clients", self.maxmemory_clients.try_into().unwrap_or(0), 10_000),

@@ -117,14 +117,14 @@ impl Settings {
         args: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
-        Self::from_sources_in(&std::env::current_dir().unwrap_or_default(), args, environment)
+        Self::from_sources_relative_to(&std::env::current_dir().unwrap_or_default(), args, environment)
     }
 
     /// As `Settings::from_sources`, for a program that was started in the directory `base`.
     ///
     /// # Errors
     /// As `Settings::from_sources`.
-    pub fn from_sources_in(
+    pub fn from_sources_relative_to(
         base: &Path,
         args: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,

@@ -6,7 +6,7 @@ use rondache_fuzz::{KEY_OF_PEER, World, pieces};
 use rondache_protocol::{
     bus::changes::EpochHistory,
     bus::replicate::{
-        EffectHead, KeyRecord, SlotCopyStart, SlotPosition, put_effect_words, put_entry, put_fill_begin, put_fill_end,
+        EffectHead, KeyRecord, SlotCopyStart, SlotPosition, put_effect_words, put_key_record, put_slot_copy_start, put_slot_copy_end,
     },
     slot::slot_of,
 };
@@ -26,18 +26,18 @@ fuzz_target!(|input: &[u8]| {
             let Some((kind, rest)) = piece.split_first() else { continue };
             let mut frame = position.to_le_bytes().to_vec();
             match kind {
-                0 => put_fill_begin(
+                0 => put_slot_copy_start(
                     &mut frame,
                     &SlotCopyStart { slot, at, history: EpochHistory(vec![at]), rejoin: None },
                 ),
-                1 => put_fill_end(&mut frame, slot, at),
+                1 => put_slot_copy_end(&mut frame, slot, at),
                 // A key of the slot's initial copy, with `rest` as its DUMP payload.
                 2 => {
                     let mut payload = [rest, &VERSION.to_le_bytes()].concat();
                     payload.extend_from_slice(&crc64::checksum(&payload).to_le_bytes());
                     let (epoch, key, payload) = (at.epoch, KEY_OF_PEER, payload.as_slice());
                     let entry = KeyRecord { slot, epoch, db: 0, deadline_ms: None, access: 0, key, payload };
-                    put_entry(&mut frame, &entry);
+                    put_key_record(&mut frame, &entry);
                 }
                 // A command, as words that are separated by spaces.
                 3 => {

@@ -12,7 +12,7 @@ use crate::{args::Args, error::CommandError};
 /// numkeys), the handler returns an error before it accesses any key.
 pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, mut visit: impl FnMut(u16)) {
     // A container command has no keys, but its subcommand may: MEMORY USAGE has one.
-    let spec = named_subcommand(spec, args);
+    let spec = subcommand_or_own_spec(spec, args);
     if let Some(slot) = whole_database_slot_for(db, spec) {
         return visit(slot);
     }
@@ -35,14 +35,14 @@ pub fn whole_database_slot_for(db: Database, spec: &CommandSpec) -> Option<u16> 
 
 /// Whether a call may use keys of any slot, without naming them.
 pub fn uses_all_slots(db: Database, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
-    let named = named_subcommand(spec, args);
+    let named = subcommand_or_own_spec(spec, args);
     (spec.flags | named.flags).contains(Flags::WHOLE_KEYSPACE)
         && whole_database_slot_for(db, named).is_none()
         && (!named.has_keys() || reads_unnamed_keys(args))
 }
 
 /// Appends the shards of a command's keys to `shards`.
-pub fn add_shards(db: Database, spec: &'static CommandSpec, args: &Args<'_>, shards: &mut Vec<usize>) {
+pub fn append_shards_of_keys(db: Database, spec: &'static CommandSpec, args: &Args<'_>, shards: &mut Vec<usize>) {
     for_each_slot(db, spec, args, |slot| shards.push(usize::from(slot) % SHARDS));
 }
 
@@ -63,7 +63,7 @@ pub fn first_slot_of(
 
 /// The spec that describes a call's keys: the subcommand's spec if the call names one (OBJECT, MEMORY …), otherwise
 /// `spec`.
-pub fn named_subcommand(spec: &'static CommandSpec, args: &Args<'_>) -> &'static CommandSpec {
+pub fn subcommand_or_own_spec(spec: &'static CommandSpec, args: &Args<'_>) -> &'static CommandSpec {
     if spec.subcommands.is_empty() {
         return spec;
     }
@@ -84,7 +84,7 @@ pub struct Split {
 /// How to divide a command over slots. `None` if that is not possible.
 pub fn split_of(spec: &CommandSpec, args: &Args<'_>) -> Option<Split> {
     match spec.spread {
-        Spread::Split(merge) if !spec.lacks_last_value(args.len()) => {
+        Spread::Split(merge) if !spec.has_key_without_value(args.len()) => {
             Some(Split { merge, step: spec.legacy_keys.step as usize, count: None })
         }
         Spread::SplitCounted(merge) => {

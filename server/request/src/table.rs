@@ -27,7 +27,7 @@ pub fn command_counter_count() -> usize {
 
 /// The indexes of the counters of a command's subcommands, in their order in the command table.
 #[must_use]
-pub fn subcommand_counters(index: u16) -> std::ops::Range<u16> {
+pub fn subcommand_counter_indexes(index: u16) -> std::ops::Range<u16> {
     let at = usize::from(index);
     match SUBCOMMAND_COUNTER_OFFSETS.get(at..at + 2) {
         Some([first, next]) => *first..*next,
@@ -37,7 +37,7 @@ pub fn subcommand_counters(index: u16) -> std::ops::Range<u16> {
 
 /// The index of a subcommand's counter, or of the command's counter if there is no such subcommand.
 #[must_use]
-pub(crate) fn subcommand_counter(index: u16, spec: &CommandSpec, name: &[u8]) -> u16 {
+pub(crate) fn subcommand_counter_index(index: u16, spec: &CommandSpec, name: &[u8]) -> u16 {
     match (spec.subcommand(name), SUBCOMMAND_COUNTER_OFFSETS.get(usize::from(index))) {
         (Some((place, _)), Some(first)) => first + place as u16,
         _ => index,
@@ -57,7 +57,7 @@ pub fn counter_names() -> impl Iterator<Item = (usize, String)> {
 /// The index of the statistics counter for a call. A call with a subcommand uses the subcommand's counter.
 #[inline]
 pub fn counter_index_of(index: u16, spec: &CommandSpec, args: &Args<'_>) -> u16 {
-    if spec.subcommands.is_empty() { index } else { subcommand_counter(index, spec, args.get(1)) }
+    if spec.subcommands.is_empty() { index } else { subcommand_counter_index(index, spec, args.get(1)) }
 }
 
 /// A client's most recent command or subcommand, for CLIENT LIST. It can be packed into a `u64`.

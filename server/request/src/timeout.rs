@@ -38,7 +38,7 @@ pub fn parse_seconds_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> R
 ///
 /// # Errors
 /// It is not an integer, negative, or too large for a deadline.
-pub fn integer_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
+pub fn parse_integer_timeout_ms(args: &Args<'_>, index: usize, now_ms: u64) -> Result<Option<u64>, CommandError> {
     let timeout_ms =
         args.integer(index).map_err(|_| CommandError::coded("ERR timeout is not an integer or out of range"))?;
     checked_timeout_ms(u64::try_from(timeout_ms).map_err(|_| NEGATIVE_TIMEOUT)?, now_ms)
@@ -61,7 +61,7 @@ pub fn timeout(spec: &CommandSpec, args: &Args<'_>) -> Option<Duration> {
     let index = spec.timeout_index(args.len(), |index| args.get(index))?;
     let timeout_ms = match spec.timeout {
         TimeoutArg::Seconds(_) => parse_seconds_timeout_ms(args, index, 0),
-        _ => integer_timeout_ms(args, index, 0),
+        _ => parse_integer_timeout_ms(args, index, 0),
     };
     timeout_ms.ok()?.map(Duration::from_millis)
 }
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn whole_timeouts_have_their_own_text() {
-        let parse = |text| integer_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS);
+        let parse = |text| parse_integer_timeout_ms(&OwnedArgs::from_parts([text]).as_args(), 0, NOW_MS);
         assert_eq!((parse("0"), parse("20")), (Ok(None), Ok(Some(20))));
         assert_eq!(parse("-1"), Err(NEGATIVE_TIMEOUT));
         assert_eq!(parse("9223372036854775807"), Err(OUT_OF_RANGE));

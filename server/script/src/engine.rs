@@ -15,7 +15,7 @@ use crate::{
     convert::ReplyFieldNames,
     functions::{Library, RegisteredFunction},
     host,
-    host::{RAISING_WRAPPER_KEY, ScriptControl, memory_max, without_memory_limit},
+    host::{RAISING_WRAPPER_KEY, ScriptControl, interpreter_bytes_max, without_memory_limit},
     texts::{Digest, Script, ScriptCache},
 };
 
@@ -128,7 +128,7 @@ impl Engine {
                 ScriptControl::Stop => Err(mlua::Error::runtime("the script was ended")),
             }
         })?;
-        lua.set_memory_limit(memory_max())?;
+        lua.set_memory_limit(interpreter_bytes_max())?;
         Ok(Self {
             function_globals: sandbox.raw_get("function_globals")?,
             run: sandbox.raw_get("run")?,

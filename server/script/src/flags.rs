@@ -18,7 +18,7 @@ bitflags! {
         /// The script uses keys of several slots.
         const ALLOW_CROSS_SLOT_KEYS = 1 << 4;
         /// The script has no `#!lua` line, so it declares no flags. Each command is checked when the script calls it.
-        const UNDECLARED = 1 << 5;
+        const NO_SHEBANG = 1 << 5;
     }
 }
 
@@ -48,7 +48,7 @@ impl ScriptFlags {
 /// The line is not valid.
 pub fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), CommandError> {
     if !text.starts_with(b"#!") {
-        return Ok((ScriptFlags::UNDECLARED, 0));
+        return Ok((ScriptFlags::NO_SHEBANG, 0));
     }
     let Some(end) = memchr::memchr(b'\n', text) else { return Err(CommandError::err("Invalid script shebang")) };
     let line = String::from_utf8_lossy(&text[..end]);
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn the_first_line_names_the_engine_and_flags() {
-        assert_eq!(parse_shebang(b"return 1"), Ok((ScriptFlags::UNDECLARED, 0)));
+        assert_eq!(parse_shebang(b"return 1"), Ok((ScriptFlags::NO_SHEBANG, 0)));
         assert_eq!(parse_shebang(b"#!lua\nreturn 1"), Ok((ScriptFlags::empty(), 5)));
         let both = ScriptFlags::NO_WRITES | ScriptFlags::ALLOW_OOM;
         assert_eq!(parse_shebang(b"#!lua flags=no-writes,allow-oom\nreturn 1"), Ok((both, 31)));

@@ -182,7 +182,7 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 }
 
 /// The memory limit of an interpreter. A script that needs more fails.
-pub(crate) fn memory_max() -> usize {
+pub(crate) fn interpreter_bytes_max() -> usize {
     const SCRIPT_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
     /// A script may use a sixth of the container's memory. A node that is at its memory limit leaves a little more than
     /// that free.
@@ -194,7 +194,7 @@ pub(crate) fn memory_max() -> usize {
 
 /// The bytes that the script may still allocate.
 pub(crate) fn available_memory(lua: &Lua) -> usize {
-    memory_max().saturating_sub(lua.used_memory())
+    interpreter_bytes_max().saturating_sub(lua.used_memory())
 }
 
 /// Runs `work` with the interpreter's memory limit off, because its checks cost more than creating most values. `work`
@@ -205,7 +205,7 @@ pub(crate) fn without_memory_limit<R, E: From<mlua::Error>>(
 ) -> Result<R, E> {
     lua.set_memory_limit(0)?;
     let result = work();
-    lua.set_memory_limit(memory_max())?;
+    lua.set_memory_limit(interpreter_bytes_max())?;
     result
 }
 

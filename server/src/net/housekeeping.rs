@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = ticks.tick() => {}
         }
         enforce_client_memory_limit(&node, None);
-        node.hub.tracking.tidy();
+        node.hub.tracking.run_housekeeping();
         count = count.wrapping_add(1);
         if count.is_multiple_of(TICKS_PER_SWEEP) || node.activity.is_idle() {
             close_idle_and_slow_clients(&node, clock::unix_ms());

@@ -33,7 +33,7 @@ use rondache_protocol::{
 };
 use rondache_request::{
     args::{Args, OwnedArgs},
-    keys::named_subcommand,
+    keys::subcommand_or_own_spec,
 };
 
 use super::transport::Transport;
@@ -163,7 +163,7 @@ fn reply_during_busy_script(
     let version = if client.is_resp3() { RespVersion::V3 } else { RespVersion::V2 };
     let command =
         node.settings.load().command_index(args.get(0)).and_then(registry::by_index).map(|command| command.spec);
-    let flags = command.map_or(Flags::empty(), |spec| spec.flags | named_subcommand(spec, args).flags);
+    let flags = command.map_or(Flags::empty(), |spec| spec.flags | subcommand_or_own_spec(spec, args).flags);
     let effect = command.map_or(ConnectionEffect::None, |spec| spec.connection);
     let was_open = client.facts.lock().queued.is_some();
     let is_for_operators =
@@ -175,7 +175,7 @@ fn reply_during_busy_script(
     } else if !flags.contains(Flags::ALLOW_BUSY) {
         ReplyWriter::new(out, version).error(refusal.to_string());
     } else if effect == ConnectionEffect::Queues || is_for_operators && !was_open {
-        let mut session = Session::secondary_for_client(client.clone(), &node.settings.load().users);
+        let mut session = Session::stand_in_for_client(client.clone(), &node.settings.load().users);
         (session.resp, session.transaction) = (version, was_open.then(Box::<Transaction>::default));
         session.update_is_plain();
         execute_request(node, &mut session, request, out);

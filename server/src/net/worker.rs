@@ -48,7 +48,7 @@ const RESERVE_WORKERS_MAX: usize = 8;
 
 /// An item in a worker's queue.
 #[derive(Debug)]
-pub(crate) enum Incoming {
+pub(crate) enum WorkerQueueItem {
     /// The connection of a client.
     Client(Accepted),
     /// The connection of another node, which sends requests over it.
@@ -69,9 +69,9 @@ impl std::fmt::Debug for Job {
 /// The queue of a worker.
 #[derive(Debug)]
 struct Queue {
-    sender: mpsc::Sender<Incoming>,
+    sender: mpsc::Sender<WorkerQueueItem>,
     /// Locked by the worker while it takes an entry, and by [`Workers::reassign_stuck_connections`].
-    receiver: Mutex<mpsc::Receiver<Incoming>>,
+    receiver: Mutex<mpsc::Receiver<WorkerQueueItem>>,
     /// When an entry was last added to the empty queue (by [`clock::boot_ms`]).
     waiting_since_ms: AtomicU64,
     /// When the worker's runtime last ran a timer (by [`clock::boot_ms`]).
@@ -109,7 +109,7 @@ impl Queue {
     }
 
     /// Adds something to the queue. Returns it if the queue is full, or if the worker has ended.
-    fn push(&self, incoming: Incoming) -> Result<(), Incoming> {
+    fn push(&self, incoming: WorkerQueueItem) -> Result<(), WorkerQueueItem> {
         if self.is_empty() {
             self.waiting_since_ms.store(clock::boot_ms(), Ordering::Relaxed);
         }
@@ -151,7 +151,7 @@ impl Workers {
 
     /// Gives the connection of another node to a worker. Returns `false` if each worker's queue is full or closed.
     pub fn serve_peer(&self, stream: impl Into<DetachedStream>) -> bool {
-        let mut incoming = Incoming::Peer(stream.into());
+        let mut incoming = WorkerQueueItem::Peer(stream.into());
         for queue in self.round_robin(&self.next_peer) {
             match queue.push(incoming) {
                 Ok(()) => return true,
@@ -209,7 +209,7 @@ impl Workers {
         else {
             return;
         };
-        let Err(incoming) = queue.push(Incoming::Client(accepted)) else { return };
+        let Err(incoming) = queue.push(WorkerQueueItem::Client(accepted)) else { return };
         let mut rooms: JoinSet<_> = self.queues.iter().map(|queue| queue.sender.clone().reserve_owned()).collect();
         while let Some(room) = rooms.join_next().await {
             // Reserving fails only if the worker has ended, which means that the node is shutting down.
@@ -230,7 +230,7 @@ impl Workers {
     pub async fn spawn(&self, turn: usize, task: impl Future<Output = ()> + Send + 'static) {
         let job = Job(Box::new(|| drop(tokio::spawn(task))));
         // If the worker has ended, the task is not needed any more.
-        let _ = self.queues[turn % self.queues.len()].sender.send(Incoming::Job(job)).await;
+        let _ = self.queues[turn % self.queues.len()].sender.send(WorkerQueueItem::Job(job)).await;
     }
 }
 
@@ -256,15 +256,15 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
                 () = node.shutdown.cancelled() => break,
                 socket = poll_fn(|cx| queue.receiver.lock().poll_recv(cx)) => {
                     let begun = match socket {
-                        Some(Incoming::Client(accepted)) => {
+                        Some(WorkerQueueItem::Client(accepted)) => {
                             Connection::new(accepted, &node).map(|connection| drop(tracker.spawn(connection.run())))
                         }
                         // Spawn a peer's connection outside `tracker`, so that it keeps serving the peer while clients
                         // close at shutdown.
-                        Some(Incoming::Peer(socket)) => {
+                        Some(WorkerQueueItem::Peer(socket)) => {
                             PeerConnection::new(socket, &node).map(|connection| drop(tokio::spawn(connection.run())))
                         }
-                        Some(Incoming::Job(Job(begin))) => {
+                        Some(WorkerQueueItem::Job(Job(begin))) => {
                             begin();
                             Ok(())
                         }

@@ -75,7 +75,8 @@ pub(crate) enum Progress {
     Waiting,
     /// This node's own writes must first be acknowledged by replicas.
     Written(Vec<UnackedWrite>),
-    /// Many reply bytes are buffered. Send the complete replies to the client first: see [`RemoteBatch::take_ready`].
+    /// Many reply bytes are buffered. Send the complete replies to the client first: see
+    /// [`RemoteBatch::take_ready_replies`].
     Partial,
     /// Every request of the batch has a reply or has failed.
     Complete,
@@ -186,7 +187,7 @@ impl<'e> EntryNode<'e> {
                 if remote.end_wait_if_timed_out(now) {
                     continue;
                 }
-                if remote.fail_lacking_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
+                if remote.fail_writes_lacking_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
                     (remote.schedule.deadline, remote.schedule.retry_at) = (Some(now + patience / 5), None);
                     continue;
                 }
@@ -349,7 +350,7 @@ impl<'e> EntryNode<'e> {
                     remote.set_request_state(*index, State::Done { from, len: end - from });
                     remote.end_read_wait();
                 }
-                Status::Pending => remote.mark_pending(*index, now),
+                Status::Pending => remote.requeue_pending_request(*index, now),
                 Status::Unknown => remote.set_request_state(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
                 Status::TooFewReplicas => remote.set_lacks_replicas(*index, true),
                 Status::NotMine | Status::Moved => remote.set_lacks_replicas(*index, false),
@@ -515,7 +516,7 @@ impl RemoteRequestCollector for RemoteBatch {
                 self.push_probe();
             }
             ExecutionTarget::Split(split) => {
-                push_split(executor, &planned.args, split, reads_replica, new_request, self);
+                push_split_command(executor, &planned.args, split, reads_replica, new_request, self);
             }
             ExecutionTarget::Everywhere(Merge::Replicas) => {
                 self.kind = WaitCommandState::from_args(&planned.args, new_request, clock::instant())
@@ -689,7 +690,7 @@ fn request_options_for(session: &mut Session, needs_client: bool) -> RequestOpti
 }
 
 /// Splits a multi-key command into one request per slot, each with that slot's keys.
-fn push_split(
+fn push_split_command(
     executor: &mut Executor<'_, '_>,
     args: &Args<'_>,
     split: Split,

@@ -212,7 +212,7 @@ impl TestEntryNode {
         let Progress::Complete = progress else { return None };
         let remote = self.worker.links.remove(key).expect("it was there");
         let mut out = Vec::new();
-        remote.assemble(&mut out);
+        remote.assemble_replies(&mut out);
         Some(show_reply(&out))
     }
 

@@ -13,7 +13,7 @@ use std::{
 use hashbrown::HashMap;
 use rondache_commands::executor::{
     batch::{BatchEnd, BatchMode, Input, REPLY_FLUSH_THRESHOLD_BYTES},
-    execute::{ForwardedGroupState, reader_id},
+    execute::{ForwardedGroupState, local_id_for_remote_client},
 };
 use rondache_node::{
     Node,
@@ -150,7 +150,7 @@ impl PeerConnection {
         let end = self.poll_with(cx, worker, &mut scratch, &mut out);
         if out.capacity() > REPLY_BYTES_PER_READ_MAX {
             out = Vec::new();
-            self.serving.node.memory.count_reply_buffer(0);
+            self.serving.node.memory.note_reply_buffer_size(0);
         }
         (worker.read_buf, worker.out) = (scratch, out);
         end
@@ -272,7 +272,7 @@ impl LinkServer {
                 let (client, with_error) = forward::decode_unblock(frame.payload).map_err(io::Error::other)?;
                 let id = match self.waiting.get(&client) {
                     Some((_, id)) => *id,
-                    None => reader_id(self.session.client.id, client),
+                    None => local_id_for_remote_client(self.session.client.id, client),
                 };
                 self.node.blocked.unblock(&self.node.stats, id, with_error);
                 Ok(())
@@ -452,7 +452,7 @@ fn deliver_published_message(node: &Node, payload: &[u8]) -> io::Result<()> {
     let channels = &node.hub.channels;
     match kind {
         ChannelKind::Plain => channels.publish(channel, message),
-        ChannelKind::Shard => channels.publish_to_shard(channel, message),
+        ChannelKind::Shard => channels.publish_to_shard_channel(channel, message),
         ChannelKind::Event => channels.publish_event_of_peer(channel, message),
     };
     Ok(())

@@ -264,7 +264,7 @@ impl FrameApplier<'_, '_, '_> {
                 match (ahead, &mut parts) {
                     (PreparedRecord::Effect(planned), _) => self.apply_effect(&planned, &planned.args(&window.words)),
                     (PreparedRecord::Other(Record::Part { is_last, bytes }), Some(parts)) => {
-                        self.apply_part(is_last, bytes, parts)?;
+                        self.apply_record_part(is_last, bytes, parts)?;
                     }
                     (PreparedRecord::Other(record), _) => self.apply_non_effect_record(record),
                 }
@@ -273,7 +273,7 @@ impl FrameApplier<'_, '_, '_> {
         Ok(())
     }
 
-    fn apply_part(&mut self, is_last: bool, bytes: &[u8], parts: &mut Vec<u8>) -> Result<(), ReplicateError> {
+    fn apply_record_part(&mut self, is_last: bool, bytes: &[u8], parts: &mut Vec<u8>) -> Result<(), ReplicateError> {
         if parts.len() + bytes.len() > RECORD_LEN_MAX {
             return Err(ReplicateError::CutShort);
         }
@@ -317,7 +317,7 @@ impl FrameApplier<'_, '_, '_> {
                 let routing = &self.replication.node.cluster.routing;
                 self.with_slot_control(slot, |control| {
                     if control.stop_replicating_epoch(epoch, is_sender_owner) {
-                        routing.forget_replica(slot);
+                        routing.clear_is_replica(slot);
                     }
                 });
             }
@@ -331,7 +331,7 @@ impl FrameApplier<'_, '_, '_> {
         let (slot, routing) = (fill.slot, &self.replication.node.cluster.routing);
         let is_sender_owner = self.is_sender_owner(slot);
         let begun = self.with_slot_control(slot, |control| {
-            control.on_fill_begin(fill, is_sender_owner).map(|()| routing.forget_replica(slot))
+            control.on_fill_begin(fill, is_sender_owner).map(|()| routing.clear_is_replica(slot))
         });
         if begun.is_ok() {
             self.inbound.note_replica_started(slot, fill.at.epoch);
@@ -388,7 +388,7 @@ impl FrameApplier<'_, '_, '_> {
             }
             let (at, was_replica) = control.stop_replicating(reason == Refusal::Diverged || lacks_memory);
             if was_replica {
-                routing.forget_replica(slot);
+                routing.clear_is_replica(slot);
             }
             at
         });

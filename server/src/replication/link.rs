@@ -97,7 +97,7 @@ pub(crate) async fn send(
     while !has_resumed {
         timeout(IO_TIMEOUT, acks.read(&mut reader)).await.map_err(|_| LinkError::Silent)??;
         acks.for_each(KIND_ACKS, |payload| {
-            has_resumed |= replication.on_first_acks(outgoing, payload)?;
+            has_resumed |= replication.resume_stream_from_acks(outgoing, payload)?;
             Ok(())
         })?;
     }
@@ -120,7 +120,7 @@ pub(crate) async fn send(
                 }
                 sent_at = Instant::now();
             }
-            replication.forward_events(outgoing);
+            replication.report_stream_events(outgoing);
             if outgoing.is_closed() {
                 return Ok(());
             }

@@ -74,7 +74,7 @@ pub struct Replication {
     pub stats: Arc<ReplicationStats>,
 }
 
-/// Stream failures that [`Replication::forget_lost_replicas`] has to handle.
+/// Stream failures that [`Replication::check_for_lost_replicas`] has to handle.
 #[derive(Debug, Default)]
 struct StreamFailures {
     has_overflowed: bool,
@@ -159,7 +159,7 @@ impl Replication {
 
     /// Closes the streams to a dead peer, so that the replicas on it count as lost. Also ends the streams from that
     /// peer.
-    pub(crate) fn close_peer(&self, peer: &Identity) {
+    pub(crate) fn close_streams_of_peer(&self, peer: &Identity) {
         let streams = self.outgoing.write().remove(peer);
         for (_, inbound) in self.inbound.lock().iter().filter(|((from, _), _)| from == peer) {
             inbound.lock().on_peer_declared_dead();
@@ -174,7 +174,7 @@ impl Replication {
     }
 
     /// Sends a stream's events to the coordinator.
-    pub(crate) fn forward_events(&self, outgoing: &Outgoing) {
+    pub(crate) fn report_stream_events(&self, outgoing: &Outgoing) {
         let to = outgoing.to;
         for event in outgoing.take_events() {
             match event {
@@ -204,9 +204,9 @@ impl Replication {
         let routing = &self.node.cluster.routing;
         let peer_of = |to: &Identity| routing.index_of(to).and_then(|index| routing.peer(index));
         let peers: Vec<_> = self.outgoing.read().keys().filter_map(peer_of).collect();
-        peers.iter().filter(|peer| peer.is_dead).for_each(|peer| self.close_peer(&peer.identity));
+        peers.iter().filter(|peer| peer.is_dead).for_each(|peer| self.close_streams_of_peer(&peer.identity));
         let streams = self.streams();
-        self.node.memory.set_has_full_replica(streams.iter().any(|stream| stream.is_replica_full()));
+        self.node.memory.set_has_replica_out_of_memory(streams.iter().any(|stream| stream.is_replica_full()));
         for stream in streams {
             if stream.take_overflow_flag() {
                 self.losses.lock().has_overflowed = true;
@@ -221,7 +221,7 @@ impl Replication {
                     );
                 }
             }
-            self.forward_events(&stream);
+            self.report_stream_events(&stream);
         }
     }
 
@@ -234,7 +234,7 @@ impl Replication {
 
     /// Finds the replicas that were lost because their peer died or their stream overflowed, and reports them as lost.
     /// May wait for a shard's lock.
-    pub(crate) fn forget_lost_replicas(&self, slots: u16) {
+    pub(crate) fn check_for_lost_replicas(&self, slots: u16) {
         let losses = std::mem::take(&mut *self.losses.lock());
         if losses.has_overflowed || !losses.closed.is_empty() {
             self.remove_and_report_lost_replicas(slots);
@@ -265,7 +265,7 @@ impl Replication {
             self.node.stay_awake();
             self.node.store.with_slot_control(slot, |control| {
                 if control.stop_replicating_epoch(epoch, false) {
-                    routing.forget_replica(slot);
+                    routing.clear_is_replica(slot);
                     tracing::debug!(
                         slot,
                         epoch,
@@ -301,7 +301,7 @@ impl Replication {
                 }
             }
         }
-        self.forward_events(outgoing);
+        self.report_stream_events(outgoing);
         Ok(())
     }
 
@@ -311,7 +311,7 @@ impl Replication {
     ///
     /// # Errors
     /// The frame is malformed. The caller must close the connection.
-    pub(crate) fn on_first_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<bool, ReplicateError> {
+    pub(crate) fn resume_stream_from_acks(&self, outgoing: &Outgoing, frame: &[u8]) -> Result<bool, ReplicateError> {
         let mut has_resumed = false;
         for ack in Acks::new(frame) {
             match ack? {
@@ -325,7 +325,7 @@ impl Replication {
                 Ack::Shed { .. } => {}
             }
         }
-        self.forward_events(outgoing);
+        self.report_stream_events(outgoing);
         Ok(has_resumed)
     }
 

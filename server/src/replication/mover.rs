@@ -52,10 +52,10 @@ const SHARDS_SWEPT_PER_CHECK: u64 = 32;
 const SLOT_DIGESTS_PER_CHECK: u16 = 2;
 /// Computing a slot's digest reads all keys of its shard. To limit that cost, the mover then pauses its digests: for
 /// one periodic check per this many keys in the shard.
-const KEYS_PER_SKIPPED_CHECK: usize = 2048;
+const KEYS_PER_SKIPPED_DIGEST_CHECK: usize = 2048;
 /// The upper limit of `checks_to_skip`. A digest reads only a part of a huge shard, so the pause between two digests
 /// need not grow further with the shard's size.
-const SKIPPED_CHECKS_MAX: usize = 100;
+const SKIPPED_DIGEST_CHECKS_MAX: usize = 100;
 
 /// The result of one attempt to send a chunk of a slot copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl Mover {
             return;
         }
         (self.next_check_ms, self.check_count) = (boot_ms + CHECK_INTERVAL_MS, self.check_count + 1);
-        self.replication.forget_lost_replicas(slots);
+        self.replication.check_for_lost_replicas(slots);
         if self.check_count.is_multiple_of(CHECKS_PER_REPLICA_CLEANUP) || self.replication.node.activity.is_idle() {
             self.replication.drop_abandoned_replicas();
         }
@@ -147,7 +147,7 @@ impl Mover {
         let shard = self.replication.node.store.lock(usize::from(first) % SHARDS);
         let keys: usize = (0..shard.db_count()).filter_map(|db| shard.db(db)).map(|db| db.table.len()).sum();
         drop(shard);
-        self.checks_to_skip = (keys / KEYS_PER_SKIPPED_CHECK).min(SKIPPED_CHECKS_MAX);
+        self.checks_to_skip = (keys / KEYS_PER_SKIPPED_DIGEST_CHECK).min(SKIPPED_DIGEST_CHECKS_MAX);
         self.replication.send_slot_digests((first..slots).take(usize::from(SLOT_DIGESTS_PER_CHECK)), now_ms);
         self.next_compared_slot =
             if first + SLOT_DIGESTS_PER_CHECK < slots { first + SLOT_DIGESTS_PER_CHECK } else { 0 };

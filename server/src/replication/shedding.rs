@@ -80,7 +80,7 @@ impl Replication {
         let stays_full = stays_full.unwrap_or(false);
         outgoing.set_replica_full(stays_full);
         if stays_full {
-            self.node.memory.set_has_full_replica(true);
+            self.node.memory.set_has_replica_out_of_memory(true);
         }
     }
 }

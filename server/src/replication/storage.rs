@@ -144,7 +144,7 @@ impl NodeStorage {
                     }
                     Order::Discard => {
                         control.discard_data();
-                        cluster.routing.forget_replica(slot);
+                        cluster.routing.clear_is_replica(slot);
                     }
                     Order::Fill(to) => replication.enqueue_slot_copy(slot, *to),
                     Order::Merge(theirs) => {
@@ -190,7 +190,7 @@ impl NodeStorage {
             return;
         };
         // After parking a slot, report at once which replicas have all its effects, so that the handoff can proceed.
-        parked.iter().for_each(|outgoing| replication.forward_events(outgoing));
+        parked.iter().for_each(|outgoing| replication.report_stream_events(outgoing));
         self.doubtful_keys += doubtful_keys;
         self.must_invalidate_clients |= must_invalidate_clients;
         for order in &orders {

@@ -63,7 +63,7 @@ pub(super) fn report_resource_problems(node: &Node, members: usize) {
             "raise the hard limit ('ulimit -n', LimitNOFILE), or lower maxclients",
         );
     }
-    settings.implausible_sizes().for_each(|what| raise(what, "give it a unit, such as 512mb"));
+    settings.implausible_size_warnings().for_each(|what| raise(what, "give it a unit, such as 512mb"));
     if node.memory.are_kept_keys_full(&settings) {
         raise(
             "kept keys fill half of maxmemory, so writes that would add to them may get OOM".to_owned(),

@@ -28,7 +28,7 @@ use rondache_node::{
     tls::{certificates::TlsError, current::LoadedTlsConfig},
 };
 use rondache_protocol::bus::hello::Refusal;
-use rondache_system::secret::secret_u64;
+use rondache_system::secret::secure_random_u64;
 use rustix::fs::Access;
 use tokio::task::JoinSet;
 
@@ -192,7 +192,7 @@ impl RunningNode {
         if settings.is_standalone_redis() {
             // Set a random cluster secret, so that no other node can join. Otherwise any local user could start a node,
             // join it to this one, and copy the keys.
-            settings.cluster.secret = format!("{:x}{:x}", secret_u64(), secret_u64());
+            settings.cluster.secret = format!("{:x}{:x}", secure_random_u64(), secure_random_u64());
         }
         // Load the TLS configuration again: it stores the settings, which now contain the bound ports.
         let tls = LoadedTlsConfig::load(&settings)?;
@@ -206,7 +206,7 @@ impl RunningNode {
         node.apply_settings();
         let settings = node.settings.load();
         if settings.shield.has_lag() {
-            node.store.note_unknown_changes(rondache_system::clock::unix_ms());
+            node.store.treat_all_keys_as_changed(rondache_system::clock::unix_ms());
         }
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
         let give_up = |error| {

@@ -202,7 +202,7 @@ fn play_single_fault(world: &mut World) {
         5 | 6 => {
             world.degrade_links(5, 20);
             for _ in 0..world.random.usize(1..6) {
-                world.break_some_wire();
+                world.break_random_wire();
                 let ms = world.random.u64(0..400);
                 world.run(ms);
             }
@@ -211,7 +211,7 @@ fn play_single_fault(world: &mut World) {
             // Keep the clock step small, or a retry may arrive after its write id was forgotten. Clients then get an
             // error.
             let skew_ms = world.random.i64(-5_000..5_000);
-            world.set_clock(host, skew_ms);
+            world.set_clock_skew(host, skew_ms);
         }
     }
     let ms = world.random.u64(200..2_000);
@@ -241,11 +241,11 @@ fn play_overlapping_faults(world: &mut World) {
             8 => world.degrade_links(20, 400),
             9 => {
                 let skew_ms = world.random.i64(-HOUR_MS..HOUR_MS);
-                world.set_clock(host, skew_ms);
+                world.set_clock_skew(host, skew_ms);
             }
             _ => world.heal(),
         }
-        world.break_some_wire();
+        world.break_random_wire();
         let ms = world.random.u64(50..3_000);
         world.run(ms);
     }
@@ -285,7 +285,7 @@ fn play_repeated_isolation(world: &mut World) {
 }
 
 /// After this time without faults and writes, all change lists are empty.
-const CHANGES_DROPPED_AFTER_MS: u64 = 7_000;
+const CHANGE_LISTS_EMPTY_AFTER_MS: u64 = 7_000;
 
 fn play_stepwise_heal_with_crash(world: &mut World) {
     // With two replicas, the check expects keys from before the partition to survive it and the crash. But a side that
@@ -293,7 +293,7 @@ fn play_stepwise_heal_with_crash(world: &mut World) {
     // first pause the clients until the change lists are empty.
     if world.options.replicas > 1 {
         world.set_clients_running(false);
-        world.run(CHANGES_DROPPED_AFTER_MS);
+        world.run(CHANGE_LISTS_EMPTY_AFTER_MS);
         world.set_clients_running(true);
     }
     world.history.cut_off.extend(0..world.hosts.len());
@@ -462,7 +462,7 @@ fn play_cluster_restart(world: &mut World) {
             world.fail("a node does not stop");
         }
         if world.random.bool() {
-            world.swap_disks();
+            world.shuffle_disks();
         }
         world.hosts[0].disk.set_full(world.random.u8(..6) == 0);
         for_each_host_in_random_order(world, World::restart);

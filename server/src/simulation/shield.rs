@@ -30,7 +30,7 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
         world.set_clients_running(true);
         for allows_concurrent_loads in [false, true] {
             world.look_aside.allows_concurrent_loads = allows_concurrent_loads;
-            change_owners(&mut world);
+            play_handoff_or_failover(&mut world);
         }
         world.trace_digest()
     });
@@ -38,7 +38,7 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
 
 /// Causes a handoff or a failover while clients run. Writers stop shortly after it. Readers continue until the cache
 /// must agree with the origin again, and a little longer.
-fn change_owners(world: &mut World) {
+fn play_handoff_or_failover(world: &mut World) {
     let (host, compared) = (world.random_active_host(), world.look_aside.compared);
     world.look_aside.read_ms_max = 2 * WAIT_MS + HANDOFF_DELAY_MS_MAX;
     world.look_aside.is_writing = true;

@@ -130,7 +130,7 @@ impl Keyspace<'_> {
     /// The size of a database, for the slots that this node owns.
     pub(crate) fn db_size(&mut self, db: usize) -> DbSize {
         let mut size = DbSize::default();
-        self.for_each_shard_of(Some(db), |_, shard| {
+        self.for_each_shard_of_db(Some(db), |_, shard| {
             if let Some(db) = shard.db(db) {
                 size.add(db, shard.served_slots());
             }
@@ -164,8 +164,8 @@ impl Keyspace<'_> {
         // so the flush is replicated like any other command. That also keeps it in order within a transaction.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
         let (limits, at_ms, is_listed) = (self.store().changes(), self.change_time_ms(), self.records_effects());
-        self.for_each_shard_of(db, |shard_index, shard| {
-            let slots = mask.keep_owned(shard_index, shard);
+        self.for_each_shard_of_db(db, |shard_index, shard| {
+            let slots = mask.retain_owned_in_shard(shard_index, shard);
             if db.is_none() {
                 compaction.note_flush();
             }
@@ -256,7 +256,7 @@ impl Keyspace<'_> {
         let store = self.store();
         let mut taken = Vec::new();
         for (from, to) in [(a, b), (b, a)] {
-            self.for_each_shard_of(Some(from), |index, shard| {
+            self.for_each_shard_of_db(Some(from), |index, shard| {
                 if let Some(content) = shard.take_db(from) {
                     store.evictor.note_keys_removed(index, content.table.len());
                     taken.push((content, to));

@@ -87,7 +87,7 @@ bitflags! {
         /// The value may be outdated, so no command can extend its TTL.
         const IN_DOUBT = 1 << 1;
         /// The TTL is too short for the rule's `EARLY` option, so the key is not refreshed before it expires.
-        const BRIEF = 1 << 2;
+        const TTL_TOO_SHORT_FOR_EARLY = 1 << 2;
     }
 }
 

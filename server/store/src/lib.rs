@@ -87,7 +87,7 @@ pub struct Store {
     stand_in: OnceLock<fn()>,
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
-    enlarged_shards: shield::records::EnlargedShards,
+    enlarged_shards: shield::records::EnlargedShardCounter,
     invalidated: shield::prefixes::InvalidatedPrefixes,
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
     owners: AtomicU32,
@@ -115,7 +115,7 @@ impl Store {
             stand_in: OnceLock::new(),
             has_tokens: AtomicBool::new(false),
             invalidated: Default::default(),
-            enlarged_shards: shield::records::EnlargedShards::default(),
+            enlarged_shards: shield::records::EnlargedShardCounter::default(),
             owners: AtomicU32::new(1),
             evictor: evict::Evictor::default(),
             sampler: sample::Sampler::default(),

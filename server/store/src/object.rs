@@ -97,7 +97,7 @@ macro_rules! typed {
         }
     )*};
 }
-typed!(List by len, Set by len, ZSet by len, Hash by total_len);
+typed!(List by len, Set by len, ZSet by len, Hash by len_including_expired);
 
 impl CollectionType for Stream {
     const KIND: Kind = Kind::Stream;
@@ -159,7 +159,7 @@ impl Object {
             Object::List(value) => value.len(),
             Object::Set(value) => value.len(),
             Object::ZSet(value) => value.len(),
-            Object::Hash(value) => value.total_len(),
+            Object::Hash(value) => value.len_including_expired(),
             Object::Stream(value) => value.log.len(),
         }
     }

@@ -65,7 +65,7 @@ impl SlotMask {
     }
 
     /// Removes the shard's slots that this node does not own, or has parked. Returns the shard's remaining slots.
-    pub(crate) fn keep_owned(&mut self, index: usize, shard: &Shard) -> ShardSlots {
+    pub(crate) fn retain_owned_in_shard(&mut self, index: usize, shard: &Shard) -> ShardSlots {
         self.0[index] = self.of_shard(index).intersection(shard.owned_slots()).0.to_le_bytes();
         self.of_shard(index)
     }
@@ -76,7 +76,7 @@ impl Keyspace<'_> {
     pub fn len_in_slots(&mut self, slots: &mut SlotMask) -> usize {
         let (db, mut len) = (self.command_context.db, 0);
         self.for_each_shard(|index, shard| {
-            let slots = slots.keep_owned(index, shard);
+            let slots = slots.retain_owned_in_shard(index, shard);
             len += shard.db(db).map_or(0, |db| db.len_in_slots(slots));
         });
         len
@@ -87,7 +87,12 @@ impl Keyspace<'_> {
     pub fn for_each_entry_in(&mut self, slots: &mut SlotMask, mut visit: impl FnMut(EntryRef<'_>)) {
         for index in 0..SHARDS {
             self.hold_shard(index);
-            self.visit_entries_of_shard(index, slots.keep_owned(index, self.shard(index)), usize::MAX, &mut visit);
+            self.visit_entries_of_shard(
+                index,
+                slots.retain_owned_in_shard(index, self.shard(index)),
+                usize::MAX,
+                &mut visit,
+            );
             self.release();
         }
     }

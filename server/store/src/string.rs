@@ -19,7 +19,7 @@ pub type SharedString = Arc<LongString>;
 const TOLERATED_WASTE_DIVISOR: usize = 32;
 
 /// The rest of a long string is not divided into further pieces if it is shorter than this.
-const DIVIDED_LEN_MIN: usize = 4096;
+const SPLITTABLE_TAIL_LEN_MIN: usize = 4096;
 
 /// The bytes of a long string, in pieces.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +111,11 @@ impl LongString {
 /// The length of a string's next piece, if `len` bytes remain. That is `len` if the rest is short or nearly fills a
 /// size class, and otherwise the largest size class below `len`.
 pub(super) fn next_piece_len(len: usize) -> usize {
-    if len < DIVIDED_LEN_MIN || round_up(len) - len <= len / TOLERATED_WASTE_DIVISOR { len } else { round_down(len) }
+    if len < SPLITTABLE_TAIL_LEN_MIN || round_up(len) - len <= len / TOLERATED_WASTE_DIVISOR {
+        len
+    } else {
+        round_down(len)
+    }
 }
 
 /// A borrowed string.

@@ -7,7 +7,7 @@
 ///
 /// # Panics
 /// If the system provides no randomness, which happens only in a sandbox that forbids the system call.
-pub fn secret_u64() -> u64 {
+pub fn secure_random_u64() -> u64 {
     // In a simulation all random numbers must follow from its seed.
     #[cfg(feature = "testing")]
     if crate::clock::simulated::times().is_some() {

@@ -48,7 +48,7 @@ fn changes_apply_to_open_connections_at_once() {
     app.assert_reply("SET k v|GET k", "-NOPERM User app has no permissions to run the 'set' command|$1|v|");
     app.assert_reply("ACL SETUSER app -get|GET k", "+OK|-NOPERM User app has no permissions to run the 'get' command|");
     admin.assert_reply("ACL DELUSER app nobody", ":1|");
-    app.skip_to_end();
+    app.skip_until_closed();
     admin.send("CLIENT LIST|PING");
     assert!(!admin.read_until("+PONG|").contains("user=app"));
     admin.assert_reply("ACL DELUSER default", "-ERR The 'default' user cannot be removed|");
@@ -61,7 +61,7 @@ fn user_that_deletes_itself_gets_the_reply() {
     admin.assert_reply("ACL SETUSER app on nopass +acl", "+OK|");
     app.assert_reply("AUTH app x|ACL WHOAMI", "+OK|$3|app|");
     app.assert_reply("ACL DELUSER app", ":1|");
-    app.skip_to_end();
+    app.skip_until_closed();
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn subscribers_without_permission_are_closed() {
         admin.assert_reply("ACL SETUSER app &more", "+OK|");
         app.assert_reply("PING", "*2|$4|pong|$0||");
         admin.assert_reply("ACL SETUSER app resetchannels", "+OK|");
-        app.skip_to_end();
+        app.skip_until_closed();
         other.assert_reply("PING", "+PONG|");
         other.assert_reply(subscribe, CHANNEL_DENIED_REPLY);
     }
@@ -239,7 +239,7 @@ fn acl_file_holds_the_users() {
     assert!(saved.contains("user new on nopass resetchannels -@all +echo\n") && !saved.contains("hush"));
     fs::write(path, saved.replace("user app", "user application")).unwrap();
     admin.assert_reply("ACL LOAD|ACL USERS", "+OK|*3|$11|application|$7|default|$3|new|");
-    app.skip_to_end();
+    app.skip_until_closed();
     fs::write(path, "user a +nonsense").unwrap();
     admin.send("ACL LOAD");
     assert!(admin.read_until("|").contains("no change to the previously active ACL rules"));

@@ -211,7 +211,7 @@ fn invalid_timeouts_are_refused() {
 
 /// Returns a client that is blocked in BLPOP, and whose next request, `ECHO 1`, is already in the node's input buffer.
 /// A large unread reply delays the BLPOP until the node has received the ECHO.
-fn block_after_reading_ahead(node: &mut NodeProcess) -> Wire {
+fn blocked_client_with_buffered_echo(node: &mut NodeProcess) -> Wire {
     let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
     other.query(&["SET", "big", &"v".repeat(16 << 20)]);
     wire.send("GET big|BLPOP jobs 0");
@@ -227,7 +227,7 @@ fn block_after_reading_ahead(node: &mut NodeProcess) -> Wire {
 #[test]
 fn client_that_ends_after_the_node_has_read_ahead_pops_nothing() {
     let mut node = NodeProcess::start_standalone(&[]);
-    drop(block_after_reading_ahead(&mut node));
+    drop(blocked_client_with_buffered_echo(&mut node));
     wait_until_blocked(&mut node.connect(), 0);
     node.connect_raw().assert_reply("RPUSH jobs a|LLEN jobs", ":1|:1|");
 }
@@ -235,7 +235,7 @@ fn client_that_ends_after_the_node_has_read_ahead_pops_nothing() {
 #[test]
 fn input_of_a_blocked_client_follows_what_was_read_ahead() {
     let mut node = NodeProcess::start_standalone(&[]);
-    let mut wire = block_after_reading_ahead(&mut node);
+    let mut wire = blocked_client_with_buffered_echo(&mut node);
     wire.send("ECHO 2");
     node.connect_raw().assert_reply("RPUSH jobs a", ":1|");
     wire.expect("*2|$4|jobs|$1|a|$1|1|$1|2|");

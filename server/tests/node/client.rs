@@ -35,11 +35,11 @@ fn killed_client_is_unregistered() {
     let mut other = node.connect_raw();
     victim.assert_reply("SUBSCRIBE a", ">3|$9|subscribe|$1|a|:1|");
     other.assert_reply(&format!("CLIENT KILL ID {id}"), ":1|");
-    victim.skip_to_end();
+    victim.skip_until_closed();
     other.assert_reply("PUBLISH a x", ":0|");
     other.assert_reply("CLIENT KILL 127.0.0.1:1", "-ERR No such client|");
     other.assert_reply("CLIENT KILL TYPE normal SKIPME no", ":1|");
-    other.skip_to_end();
+    other.skip_until_closed();
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn idle_clients_are_closed_except_subscribers() {
     let (mut idle, mut listener) = (node.connect_raw(), node.connect_raw());
     listener.assert_reply("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
     idle.assert_reply("CONFIG SET timeout 1", "+OK|");
-    idle.skip_to_end();
+    idle.skip_until_closed();
     listener.assert_reply("PING", "*2|$4|pong|$0||");
 }
 
@@ -130,7 +130,7 @@ fn clients_beyond_maxclients_are_refused() {
     first.assert_reply("CONFIG SET maxclients 1", "+OK|");
     let mut second = node.connect_raw();
     second.expect("-ERR max number of clients reached|");
-    second.skip_to_end();
+    second.skip_until_closed();
     first.assert_reply("PING", "+PONG|");
 }
 
@@ -172,7 +172,7 @@ fn list_and_kill_select_clients_by_the_same_filters() {
     let mut admin = node.connect_raw();
     admin.assert_reply("CLIENT KILL DB 16", "-ERR DB number should be between 0 and 15|");
     admin.assert_reply("CLIENT KILL NAME w DB|CLIENT KILL NAME w NOT-DB 0", "-ERR syntax error|:1|");
-    other.skip_to_end();
+    other.skip_until_closed();
 }
 
 #[test]

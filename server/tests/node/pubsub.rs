@@ -98,7 +98,7 @@ fn subscriber_that_does_not_read_is_closed() {
         assert!(total_output_buffer_bytes(&mut other) <= 3 * 1024 * 1024, "the backlog outgrows its limit");
     }
     assert_eq!(total_output_buffer_bytes(&mut other), 0);
-    slow.skip_to_end();
+    slow.skip_until_closed();
 }
 
 /// The bytes in the output buffers of all clients together.

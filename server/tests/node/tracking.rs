@@ -67,7 +67,7 @@ fn end_of_the_redirect_connection_is_reported() {
     let mut writer = node.connect_raw();
     reader.assert_reply("GET k", "_|");
     listener.assert_reply("QUIT", "+OK|");
-    listener.skip_to_end();
+    listener.skip_until_closed();
     writer.assert_reply("SET k 1", "+OK|");
     reader.expect(&format!(">2|$21|tracking-redir-broken|:{id}|"));
 }

@@ -37,7 +37,7 @@ const QUEUEABLE_STEPS: &[&str] = &[
     "GET",
 ];
 
-const OTHER_STEPS: &[&str] = &[
+const NON_QUEUEABLE_STEPS: &[&str] = &[
     "WATCH ^",
     "UNWATCH|WATCH ^",
     "MULTI|INCR @|DISCARD",
@@ -57,7 +57,8 @@ const OTHER_STEPS: &[&str] = &[
 
 /// Generates the steps of a random pipeline. It uses only a few templates, so that each combination of them is likely.
 fn generate_steps(rng: &mut Rng, keys: &[String], sha: &str) -> Vec<String> {
-    let [queueable, others] = [QUEUEABLE_STEPS, OTHER_STEPS].map(|all| rng.choose_multiple(all.iter().copied(), 4));
+    let [queueable, others] =
+        [QUEUEABLE_STEPS, NON_QUEUEABLE_STEPS].map(|all| rng.choose_multiple(all.iter().copied(), 4));
     let watched = &keys[rng.usize(..keys.len())];
     let step = |_| {
         let [first, second, other] = [&queueable, &queueable, &others].map(|from| from[rng.usize(..from.len())]);

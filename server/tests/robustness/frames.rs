@@ -79,7 +79,7 @@ fn send_in_random_pieces(victim: &NodeUnderTest, bytes: &[u8], rng: &mut fastran
     }
     // The node may have closed the connection already.
     let _ = wire.clone_stream().shutdown(std::net::Shutdown::Write);
-    let last = wire.last_reply();
+    let last = wire.last_reply_before_close();
     assert!(!last.contains("internal error"), "{:?}", bytes.escape_ascii().to_string());
 }
 

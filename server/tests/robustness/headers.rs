@@ -22,7 +22,7 @@ fn a_header_beyond_a_limit_is_refused_and_the_connection_closed() {
     ] {
         let mut wire = victim.connect();
         wire.send_bytes(header.as_bytes());
-        assert_eq!(wire.last_reply(), error, "{header:?}");
+        assert_eq!(wire.last_reply_before_close(), error, "{header:?}");
         victim.assert_alive();
     }
 }
@@ -34,7 +34,7 @@ fn a_line_that_never_ends_is_refused() {
         let mut wire = victim.connect();
         wire.send_bytes(first.as_bytes());
         wire.send_bytes(&[b'1'; 70_000]);
-        assert_eq!(wire.last_reply(), format!("ERR Protocol error: {error}"));
+        assert_eq!(wire.last_reply_before_close(), format!("ERR Protocol error: {error}"));
     }
 }
 
@@ -76,10 +76,10 @@ fn a_client_that_has_not_authenticated_may_send_little() {
     let victim = NodeUnderTest::start_with(&["--threads", "1", "--requirepass", "secret"]);
     let mut wire = victim.connect();
     wire.send_bytes(b"*100\r\n");
-    assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated multibulk length");
+    assert_eq!(wire.last_reply_before_close(), "ERR Protocol error: unauthenticated multibulk length");
     let mut wire = victim.connect();
     wire.send_bytes(b"*2\r\n$4\r\nAUTH\r\n$100000\r\n");
-    assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated bulk length");
+    assert_eq!(wire.last_reply_before_close(), "ERR Protocol error: unauthenticated bulk length");
     let mut wire = victim.connect();
     assert_eq!(wire.query_text("GET k"), "NOAUTH Authentication required.");
     assert!(wire.query_text("AUTH wrong").starts_with("WRONGPASS"));
@@ -103,5 +103,5 @@ fn a_large_request_may_follow_authentication_in_the_same_packet() {
     // After a failed AUTH, the lower request size limit for unauthenticated clients still applies.
     let mut wire = victim.connect();
     wire.send_bytes(&[encode_request(&["AUTH", "wrong"]), encode_request(&["ECHO", &value])].concat());
-    assert_eq!(wire.last_reply(), "ERR Protocol error: unauthenticated bulk length");
+    assert_eq!(wire.last_reply_before_close(), "ERR Protocol error: unauthenticated bulk length");
 }

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use crate::commands::servers::parse_bytes;
 use crate::load::operation::Operation;
-use crate::load::prepare::QUEUE_ENTRIES;
+use crate::load::prepare::UNREAD_STREAM_ENTRIES;
 
 /// Longer values are rejected: several of them must fit into memory.
 const VALUE_BYTES_MAX: usize = 64 << 20;
@@ -86,7 +86,7 @@ impl Cell {
     pub(crate) fn default_requests(&self) -> u64 {
         match self {
             Cell::Load { operation: Operation::Lrange(_) | Operation::Mget(_) | Operation::Mset(_), .. } => 500_000,
-            Cell::Load { operation: Operation::Consume | Operation::Limiter, .. } => QUEUE_ENTRIES,
+            Cell::Load { operation: Operation::Consume | Operation::Limiter, .. } => UNREAD_STREAM_ENTRIES,
             Cell::Load { operation: Operation::Xrange(_), .. } => 20_000,
             Cell::Load { operation: Operation::Multi(_), .. } => 100_000,
             Cell::Load { operation: Operation::Xadd, .. } => 500_000,

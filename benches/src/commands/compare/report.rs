@@ -10,7 +10,7 @@ use super::{CompareArgs, values};
 pub(crate) fn tables(results: &Results, baseline: &str, args: &CompareArgs) -> Vec<Table> {
     let mut tables = Vec::new();
     if !results.loads.is_empty() {
-        tables.push(load_table(results, baseline, args));
+        tables.push(load_results_table(results, baseline, args));
     }
     if !results.memory.is_empty() {
         tables.push(memory_table(&results.memory, baseline));
@@ -32,7 +32,7 @@ fn ratio(value: f64, base: Option<f64>) -> Shown {
     }
 }
 
-fn load_table(results: &Results, baseline: &str, args: &CompareArgs) -> Table {
+fn load_results_table(results: &Results, baseline: &str, args: &CompareArgs) -> Table {
     let title = format!(
         "load, medians of {} rounds: {} keys of {} B, values of {} B, {} connections; ratios against {baseline}",
         args.rounds, args.data.keys, args.data.key_size, args.data.value_size, args.connections
@@ -57,12 +57,12 @@ fn load_table(results: &Results, baseline: &str, args: &CompareArgs) -> Table {
     );
     for result in &results.loads {
         let base = results.loads.iter().find(|other| other.cell == result.cell && other.server == baseline);
-        table.push_row(load_row(result, base));
+        table.push_row(load_results_row(result, base));
     }
     table
 }
 
-fn load_row(result: &LoadResult, base: Option<&LoadResult>) -> Vec<Shown> {
+fn load_results_row(result: &LoadResult, base: Option<&LoadResult>) -> Vec<Shown> {
     let own = |figure| median_of(&result.samples, figure);
     // Show no ratio if either server returned errors: an error reply costs less than the command would.
     let base = base.filter(|base| base.errors.is_empty() && result.errors.is_empty());
@@ -124,13 +124,13 @@ mod tests {
 
     #[test]
     fn ratios_are_relative_to_the_baseline() {
-        let row = load_row(&load_result("a", 500.0, ""), Some(&load_result("b", 1000.0, "")));
+        let row = load_results_row(&load_result("a", 500.0, ""), Some(&load_result("b", 1000.0, "")));
         assert_eq!(row[5], Shown::Number(0.5, 2));
     }
 
     #[test]
     fn server_that_returns_errors_gets_no_ratio() {
-        let row = load_row(&load_result("a", 500.0, "ERR × 3"), Some(&load_result("b", 1000.0, "")));
+        let row = load_results_row(&load_result("a", 500.0, "ERR × 3"), Some(&load_result("b", 1000.0, "")));
         assert_eq!(row[5], Shown::Empty);
         assert_eq!(row[12], "ERR × 3".into());
     }

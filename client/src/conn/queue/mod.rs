@@ -183,7 +183,7 @@ impl Queue {
     /// Queues a request of `commands` commands. `encode` appends the request to the output, and returns how many of its
     /// bytes the node must receive before it executes anything.
     ///
-    /// Returns the index for `poll_slot`. Also returns the socket task's waker if the caller must wake that task.
+    /// Returns the index for `poll_reply_slot`. Also returns the socket task's waker if the caller must wake that task.
     #[inline]
     pub(crate) fn enqueue(
         &mut self,
@@ -196,7 +196,7 @@ impl Queue {
         let number = self.first_number + self.in_flight.len() as u64;
         let gathered = (commands != 1).then(|| Vec::with_capacity(commands.min(1024) as usize));
         let waiting = ReplySlot::Waiting { number, waker: waker.clone(), gathered };
-        let slot = self.allocate_slot(waiting);
+        let slot = self.allocate_reply_slot(waiting);
         self.append(slot, commands, deadline, encode);
         Ok((slot, self.mark_driver_awake()))
     }
@@ -296,7 +296,7 @@ impl Queue {
         Ok(())
     }
 
-    fn allocate_slot(&mut self, slot: ReplySlot) -> u32 {
+    fn allocate_reply_slot(&mut self, slot: ReplySlot) -> u32 {
         if let Some(index) = self.vacant.pop()
             && let Some(place) = self.slots.get_mut(index as usize)
         {
@@ -318,7 +318,7 @@ impl Queue {
 
     /// Takes the result of the request for which `enqueue` returned `index`. If there is none yet, registers `waker`.
     #[inline]
-    pub(crate) fn poll_slot(&mut self, index: u32, waker: &Waker) -> Option<Outcome> {
+    pub(crate) fn poll_reply_slot(&mut self, index: u32, waker: &Waker) -> Option<Outcome> {
         let slot = self.slots.get_mut(index as usize)?;
         match slot {
             ReplySlot::Waiting { waker: known, .. } => {

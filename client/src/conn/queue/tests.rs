@@ -43,7 +43,7 @@ fn deliver_integers(queue: &mut Queue, numbers: impl IntoIterator<Item = i64>) -
 }
 
 fn poll_integer_reply(queue: &mut Queue, slot: u32) -> Option<i64> {
-    match queue.poll_slot(slot, Waker::noop())? {
+    match queue.poll_reply_slot(slot, Waker::noop())? {
         Outcome::One(Value::Integer(number)) => Some(number),
         other => panic!("{other:?}"),
     }
@@ -83,7 +83,7 @@ fn several_commands_are_one_request_with_one_wake_up() {
     let slot = enqueue(&mut queue, 3, now);
     assert_eq!(deliver_integers(&mut queue, [1, 2]), 0);
     assert_eq!(deliver_integers(&mut queue, [3]), 1);
-    let Some(Outcome::Many(values)) = queue.poll_slot(slot, Waker::noop()) else {
+    let Some(Outcome::Many(values)) = queue.poll_reply_slot(slot, Waker::noop()) else {
         panic!("three replies");
     };
     assert_eq!(values, [Value::Integer(1), Value::Integer(2), Value::Integer(3)]);
@@ -107,7 +107,7 @@ fn a_request_that_timed_out_does_not_shift_the_replies() {
     queue.fail_timed_out_requests(plus_ms(now, 20), &mut wakers);
     assert_eq!(wakers.len(), 1);
     assert_eq!(queue.earliest_deadline(), Some(plus_ms(now, 50)));
-    let failed = queue.poll_slot(a, Waker::noop());
+    let failed = queue.poll_reply_slot(a, Waker::noop());
     assert!(
         matches!(failed, Some(Outcome::Failed(Failure { kind: FailureKind::Timeout, sent: true, .. }))),
         "{failed:?}"
@@ -126,7 +126,7 @@ fn a_request_that_was_not_wholly_written_was_not_executed() {
     assert_eq!(wakers.len(), 3);
     let sent: Vec<bool> = slots
         .into_iter()
-        .map(|slot| match queue.poll_slot(slot, Waker::noop()) {
+        .map(|slot| match queue.poll_reply_slot(slot, Waker::noop()) {
             Some(Outcome::Failed(failure)) => failure.sent,
             other => panic!("{other:?}"),
         })
@@ -140,7 +140,7 @@ fn replies_that_came_before_a_loss_are_kept() {
     let slot = enqueue(&mut queue, 2, now);
     deliver_integers(&mut queue, [1]);
     queue.fail_all(&LinkError::ClosedByPeer, 20, &mut Vec::new());
-    let Some(Outcome::Failed(failure)) = queue.poll_slot(slot, Waker::noop()) else {
+    let Some(Outcome::Failed(failure)) = queue.poll_reply_slot(slot, Waker::noop()) else {
         panic!("a failure");
     };
     assert_eq!(failure.replies, [Value::Integer(1)]);
@@ -214,7 +214,7 @@ proptest! {
                     queue.fail_timed_out_requests(plus_ms(start, clock), &mut Vec::new());
                 }
             }
-            waiting.retain(|(slot, number)| match queue.poll_slot(*slot, Waker::noop()) {
+            waiting.retain(|(slot, number)| match queue.poll_reply_slot(*slot, Waker::noop()) {
                 None => true,
                 Some(Outcome::One(value)) => {
                     assert_eq!(value, Value::Integer(*number));
@@ -255,7 +255,7 @@ fn equal_reads_that_are_not_sent_yet_share_a_value_but_no_null() {
     let [first, second, third] = [b"b"; 3].map(|text| read(&mut queue, text));
     assert_eq!(sent(&mut queue), "b");
     queue.deliver_replies([Value::Null].into_iter(), &mut Vec::new()).expect("one request");
-    assert!(matches!(queue.poll_slot(first, Waker::noop()), Some(Outcome::One(Value::Null))));
+    assert!(matches!(queue.poll_reply_slot(first, Waker::noop()), Some(Outcome::One(Value::Null))));
     assert_eq!(sent(&mut queue), "bb");
     queue.abandon(second);
     deliver_integers(&mut queue, [5, 6]);

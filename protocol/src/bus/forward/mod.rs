@@ -26,7 +26,7 @@ mod tests;
 pub use self::{
     preface::{Preface, decode_turn, encode_turn},
     reply::{Reply, ReplyEncoder, Status, set_reply_status},
-    request::{ForwardEncoder, ForwardFrame, GROUP_LEN_MAX, LoadWaitMode, RequestGroup, RequestOptions},
+    request::{ForwardEncoder, ForwardFrame, LoadWaitMode, REQUESTS_PER_GROUP_MAX, RequestGroup, RequestOptions},
 };
 use super::replicate::SlotPosition;
 

@@ -3,7 +3,7 @@
 use super::{ForwardError, Reader, overwrite_at};
 
 /// Bytes for each reply in the frame's table: its status and its length.
-const TABLE_ROW_LEN: usize = 1 + 4;
+const STATUS_ROW_LEN: usize = 1 + 4;
 /// Bytes before the table: the id of the FORWARD frame, and the number of replies.
 const REPLY_HEAD_LEN: usize = 8 + 4;
 
@@ -69,7 +69,7 @@ impl ReplyEncoder {
         buf.extend_from_slice(&id.to_le_bytes());
         buf.extend_from_slice(&(count as u32).to_le_bytes());
         let table_at = buf.len();
-        buf.resize(table_at + count * TABLE_ROW_LEN, 0);
+        buf.resize(table_at + count * STATUS_ROW_LEN, 0);
         Self { table_at, count, done: 0, from: buf.len() }
     }
 
@@ -80,7 +80,7 @@ impl ReplyEncoder {
             return buf.truncate(self.from);
         }
         let len = (buf.len() - self.from) as u32;
-        let at = self.table_at + self.done * TABLE_ROW_LEN;
+        let at = self.table_at + self.done * STATUS_ROW_LEN;
         overwrite_at(buf, at, &[status as u8]);
         overwrite_at(buf, at + 1, &len.to_le_bytes());
         self.done += 1;
@@ -92,7 +92,7 @@ impl ReplyEncoder {
     pub fn end_replies(&mut self, buf: &mut [u8], ends: &[(Status, usize)]) {
         for (status, end) in ends.iter().take(self.count - self.done) {
             let len = end.saturating_sub(self.from) as u32;
-            let at = self.table_at + self.done * TABLE_ROW_LEN;
+            let at = self.table_at + self.done * STATUS_ROW_LEN;
             overwrite_at(buf, at, &[*status as u8]);
             overwrite_at(buf, at + 1, &len.to_le_bytes());
             self.done += 1;
@@ -119,7 +119,7 @@ impl ReplyEncoder {
 pub fn set_reply_status(payload: &mut [u8], index: usize, status: Status) {
     let count = payload.get(8..REPLY_HEAD_LEN).and_then(|count| count.try_into().ok()).map_or(0, u32::from_le_bytes);
     if index < count as usize {
-        overwrite_at(payload, REPLY_HEAD_LEN + index * TABLE_ROW_LEN, &[status as u8]);
+        overwrite_at(payload, REPLY_HEAD_LEN + index * STATUS_ROW_LEN, &[status as u8]);
     }
 }
 
@@ -140,11 +140,11 @@ impl<'a> Reply<'a> {
     pub fn decode(payload: &'a [u8]) -> Result<Self, ForwardError> {
         let mut reader = Reader(payload);
         let (id, count) = (reader.u64()?, reader.u32()? as usize);
-        let table_len = count.checked_mul(TABLE_ROW_LEN).ok_or(ForwardError::CutShort)?;
+        let table_len = count.checked_mul(STATUS_ROW_LEN).ok_or(ForwardError::CutShort)?;
         let table = reader.take(table_len)?;
         let reply = Self { id, table, replies: reader.0 };
         let mut len = 0_usize;
-        for row in table.chunks_exact(TABLE_ROW_LEN) {
+        for row in table.chunks_exact(STATUS_ROW_LEN) {
             Status::from_byte(row[0])?;
             len = len.saturating_add(reply_len_in_row(row));
         }
@@ -158,7 +158,7 @@ impl<'a> Reply<'a> {
     /// The number of replies.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.table.len() / TABLE_ROW_LEN
+        self.table.len() / STATUS_ROW_LEN
     }
 
     /// Whether there are no replies.
@@ -175,7 +175,7 @@ impl<'a> Reply<'a> {
 
     /// Each reply's status and length, in the order of the requests.
     pub fn statuses_and_lens(&self) -> impl Iterator<Item = (Status, usize)> + use<'a> {
-        self.table.chunks_exact(TABLE_ROW_LEN).map(|row| {
+        self.table.chunks_exact(STATUS_ROW_LEN).map(|row| {
             // `decode` checked all statuses.
             (Status::from_byte(row[0]).unwrap_or(Status::Unknown), reply_len_in_row(row))
         })
@@ -183,5 +183,5 @@ impl<'a> Reply<'a> {
 }
 
 fn reply_len_in_row(row: &[u8]) -> usize {
-    row.get(1..TABLE_ROW_LEN).and_then(|len| len.try_into().ok()).map_or(0, |len| u32::from_le_bytes(len) as usize)
+    row.get(1..STATUS_ROW_LEN).and_then(|len| len.try_into().ok()).map_or(0, |len| u32::from_le_bytes(len) as usize)
 }

@@ -4,7 +4,7 @@ use super::{ForwardError, Reader, overwrite_at};
 use crate::bus::identity::WriteId;
 
 /// The largest number of requests in one group.
-pub const GROUP_LEN_MAX: usize = u16::MAX as usize;
+pub const REQUESTS_PER_GROUP_MAX: usize = u16::MAX as usize;
 
 /// Bytes of a group before its requests.
 const GROUP_HEAD_LEN: usize = 1 + 1 + 2 + 4 + 8 + 8 + 4;
@@ -102,7 +102,7 @@ impl ForwardEncoder {
             && !request_options.is_unit
             && self.request_options == request_options
             && self.next_number == number
-            && usize::from(self.count) < GROUP_LEN_MAX;
+            && usize::from(self.count) < REQUESTS_PER_GROUP_MAX;
         if !fits {
             self.close_group(buf);
             self.open_group(buf, request_options, number);

@@ -117,7 +117,7 @@ fn connection_is_encrypted_if_there_is_a_secret() {
     for number in 0..70_000_u32 {
         let payload = number.to_le_bytes();
         let len = dialling.seal(&payload, &mut sealed).expect("short");
-        let record = record::first_complete(&sealed[..len]).expect("it is complete");
+        let record = record::first_complete_record(&sealed[..len]).expect("it is complete");
         let len = accepting.open(record, &mut opened).expect("it is the next");
         assert_eq!(opened[..len], payload);
     }

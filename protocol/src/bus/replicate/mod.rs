@@ -19,8 +19,8 @@ pub use self::{
     record::{
         Effect, EffectHead, EffectWords, KeyRecord, PART_LEN_MAX, PartialCopy, Record, Records, SlotCopyStart,
         WriteWithReply, put_caught_up, put_changes, put_digest, put_drop_replica, put_effect, put_effect_words,
-        put_entry, put_epoch_start, put_fill_begin, put_fill_end, put_heartbeat, put_part, put_word, put_words_count,
-        put_write_reply,
+        put_epoch_start, put_heartbeat, put_key_record, put_part, put_slot_copy_end, put_slot_copy_start, put_word,
+        put_words_count, put_write_reply,
     },
 };
 use crate::slot::SLOTS;

@@ -3,7 +3,7 @@
 use super::{Reader, ReplicateError, SlotPosition};
 use crate::{
     bus::{
-        changes::{Change, EpochHistory, HISTORY_LEN_MAX, Kind},
+        changes::{Change, EpochHistory, HISTORY_EPOCHS_MAX, Kind},
         identity::WriteId,
     },
     resp::request::ArgRange,
@@ -273,7 +273,7 @@ fn read_record(bytes: &[u8]) -> Result<Record<'_>, ReplicateError> {
     let kind = reader.u8()?;
     let record = match kind {
         kind::EFFECT => Record::Effect(read_effect(&mut reader)?),
-        kind::ENTRY => Record::Entry(read_entry(&mut reader)?),
+        kind::ENTRY => Record::Entry(read_key_record(&mut reader)?),
         kind::WROTE => {
             Record::Wrote { slot: reader.slot()?, epoch: reader.u64()?, write: read_write_with_reply(&mut reader)? }
         }
@@ -318,7 +318,7 @@ fn read_effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, ReplicateError
     Ok(Effect { head: EffectHead { slot, at, db, now_ms, write }, words })
 }
 
-fn read_entry<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateError> {
+fn read_key_record<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateError> {
     let flags = reader.u8()?;
     let (slot, db, epoch) = (reader.slot()?, reader.u8()?, reader.u64()?);
     let deadline_ms = if flags & HAS_DEADLINE != 0 { Some(reader.u64()?) } else { None };
@@ -330,7 +330,7 @@ fn read_entry<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateErr
 
 fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>, ReplicateError> {
     let (slot, at, epochs) = (reader.slot()?, read_position(reader)?, reader.u8()?);
-    if usize::from(epochs) > HISTORY_LEN_MAX {
+    if usize::from(epochs) > HISTORY_EPOCHS_MAX {
         return Err(ReplicateError::Field(kind::FILL_BEGIN));
     }
     let history = EpochHistory((0..epochs).map(|_| read_position(reader)).collect::<Result<_, _>>()?);
@@ -421,7 +421,7 @@ pub fn put_effect_words(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[&[u8]
 }
 
 /// Appends a key with its value.
-pub fn put_entry(buf: &mut Vec<u8>, entry: &KeyRecord<'_>) {
+pub fn put_key_record(buf: &mut Vec<u8>, entry: &KeyRecord<'_>) {
     put_record(buf, kind::ENTRY, |buf| {
         buf.push(if entry.deadline_ms.is_some() { HAS_DEADLINE } else { 0 });
         buf.extend_from_slice(&entry.slot.to_le_bytes());
@@ -446,7 +446,7 @@ pub fn put_write_reply(buf: &mut Vec<u8>, slot: u16, epoch: u64, write: &WriteWi
 }
 
 /// Appends the start of a slot's copy.
-pub fn put_fill_begin(buf: &mut Vec<u8>, fill: &SlotCopyStart<'_>) {
+pub fn put_slot_copy_start(buf: &mut Vec<u8>, fill: &SlotCopyStart<'_>) {
     put_record(buf, kind::FILL_BEGIN, |buf| {
         buf.extend_from_slice(&fill.slot.to_le_bytes());
         put_position(buf, fill.at);
@@ -464,7 +464,7 @@ pub fn put_fill_begin(buf: &mut Vec<u8>, fill: &SlotCopyStart<'_>) {
 }
 
 /// Appends the end of a slot's copy.
-pub fn put_fill_end(buf: &mut Vec<u8>, slot: u16, at: SlotPosition) {
+pub fn put_slot_copy_end(buf: &mut Vec<u8>, slot: u16, at: SlotPosition) {
     put_record(buf, kind::FILL_END, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         put_position(buf, at);

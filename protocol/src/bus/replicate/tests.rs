@@ -35,7 +35,7 @@ fn entry_is_decoded_unchanged() {
     for deadline_ms in [None, Some(12)] {
         let entry = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms, access: 77, key: b"key", payload: b"payload" };
         let mut buf = Vec::new();
-        put_entry(&mut buf, &entry);
+        put_key_record(&mut buf, &entry);
         assert_eq!(decode(&buf), [Record::Entry(entry)]);
     }
 }
@@ -46,7 +46,7 @@ fn start_of_a_copy_is_decoded_unchanged() {
     let history = crate::bus::changes::EpochHistory(vec![at, SlotPosition { epoch: 1, seq: 0 }]);
     for rejoin in [None, Some(PartialCopy { from: at, keys: vec![(0, 5), (15, u32::MAX)], row: b"row" })] {
         let (fill, mut buf) = (SlotCopyStart { slot: 9, at, history: history.clone(), rejoin }, Vec::new());
-        put_fill_begin(&mut buf, &fill);
+        put_slot_copy_start(&mut buf, &fill);
         assert_eq!(decode(&buf), [Record::FillBegin(Box::new(fill))]);
     }
 }
@@ -56,7 +56,7 @@ fn markers_are_decoded_unchanged() {
     let at = SlotPosition { epoch: 1, seq: 2 };
     let write = WriteWithReply { id: WriteId { origin: 1, number: 2 }, reply: Some(b"+OK\r\n") };
     let mut buf = Vec::new();
-    put_fill_end(&mut buf, 1, at);
+    put_slot_copy_end(&mut buf, 1, at);
     put_epoch_start(&mut buf, 1, 9, at);
     put_drop_replica(&mut buf, 1, 9);
     put_digest(&mut buf, 1, at, u128::MAX);

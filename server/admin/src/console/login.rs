@@ -20,7 +20,7 @@ use base64ct::{Base64, Encoding};
 use parking_lot::Mutex;
 use rondache_acl::user::{DEFAULT_USER, PasswordHash, User};
 use rondache_node::Node;
-use rondache_system::secret::secret_u64;
+use rondache_system::secret::secure_random_u64;
 use serde_json::{Value, json};
 
 use super::{Console, ErrorResponse};
@@ -109,7 +109,7 @@ pub(super) async fn log_in(
 ) -> Result<Json<Value>, ErrorResponse> {
     let (user, password) =
         check_password(&console.node, authorization_credential(&headers, "Basic").ok_or(NEEDS_LOGIN)?, peer).await?;
-    let token = format!("{:016x}{:016x}", secret_u64(), secret_u64());
+    let token = format!("{:016x}{:016x}", secure_random_u64(), secure_random_u64());
     let mut logins = console.logins.0.lock();
     let own = || logins.iter().enumerate().filter(|(_, login)| login.user == *user.name()).map(|(at, _)| at);
     if let Some(oldest) = own().next().filter(|_| own().count() >= TOKENS_PER_USER_MAX) {

@@ -218,7 +218,7 @@ impl<'a> Copier<'a> {
 
     /// Called after a reconnect, before the copied keys are deleted for a new copy. Fails if the source could not
     /// replace them: it has restarted without its keys, or no longer lets this user read them.
-    pub(super) fn check_source_has_keys(&mut self) -> Result<()> {
+    pub(super) fn check_source_can_replace_copy(&mut self) -> Result<()> {
         if self.written.is_empty() {
             return Ok(());
         }

@@ -112,8 +112,8 @@ pub fn run(transfer: &Transfer, is_stopped: &AtomicBool) -> std::result::Result<
         }
         (FileOrServer::File(path), false) => import_file(&job, path),
         (FileOrServer::File(path), true) => export::to_file(&job, path),
-        (FileOrServer::Server(server), false) => copy_between(&job, server, &transfer.node),
-        (FileOrServer::Server(server), true) => copy_between(&job, &transfer.node, server),
+        (FileOrServer::Server(server), false) => copy_between_servers(&job, server, &transfer.node),
+        (FileOrServer::Server(server), true) => copy_between_servers(&job, &transfer.node, server),
     });
     job.report.finish(copied)
 }
@@ -150,7 +150,7 @@ fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
     copier.compare_rdb(&mut open_with_progress(path, &job.report, "verifying")?).map_err(in_file)
 }
 
-fn copy_between(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
+fn copy_between_servers(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
     let (mut source, mut destination) = (ServerConnection::connect(from)?, ServerConnection::connect(to)?);
     if source
         .info_field("server", "run_id")?

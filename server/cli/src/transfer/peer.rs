@@ -335,7 +335,7 @@ impl ServerConnection {
 /// Gives a DUMP payload a known RDB version. RESTORE would refuse the version of a later Redis or Valkey, even for a
 /// type that it can read.
 fn with_known_rdb_version(payload: Bytes) -> Bytes {
-    rdb::with_known_version(&payload).map_or(payload, Bytes::from)
+    rdb::relabel_unknown_version(&payload).map_or(payload, Bytes::from)
 }
 
 /// In the reply to ROLE, the offset is the second element for a master, and the last for a replica.

@@ -40,7 +40,7 @@ use crate::{
 /// The length of the mark that ends a snapshot of unknown length.
 const EOF_MARK_LEN: usize = 40;
 /// The time between two acknowledgements, which keep the link alive.
-const ACK_EVERY: Duration = Duration::from_millis(250);
+const ACK_INTERVAL: Duration = Duration::from_millis(250);
 /// After copying out-of-sync keys again, pause this many times as long as the copying took. That leaves the source time
 /// for its clients even if the keys are large.
 const RECOPY_PAUSE_FACTOR: u32 = 4;
@@ -227,7 +227,7 @@ impl Replica<'_, '_> {
     /// Copies the source's snapshot. Returns the database in which the replication stream begins.
     fn import_snapshot(&mut self, link: &mut Client) -> Result<usize> {
         if !self.is_clean {
-            self.copier.check_source_has_keys()?;
+            self.copier.check_source_can_replace_copy()?;
             self.copier.job.report.print_unless_repeated(&format!(
                 "{} cannot continue its stream, so all is copied again.",
                 self.source.node
@@ -256,7 +256,7 @@ impl Replica<'_, '_> {
                 end = Some(self.copier.source()?.replication_offset()?);
             }
             let offset = self.position.as_ref().map_or(0, |position| position.offset);
-            if acked.is_none_or(|at| at.elapsed() >= ACK_EVERY) {
+            if acked.is_none_or(|at| at.elapsed() >= ACK_INTERVAL) {
                 acked = Some(Instant::now());
                 link.send(&Requests::single(&[b"REPLCONF", b"ACK", offset.to_string().as_bytes()]))?;
                 job.report

@@ -104,7 +104,7 @@ fn copy_and_track_changes(
 ) -> Result<()> {
     let job = copier.job;
     if has_old {
-        copier.check_source_has_keys()?;
+        copier.check_source_can_replace_copy()?;
     }
     // A cluster invalidates all keys when tracking starts. Consume that message now: if it arrived during the copy, all
     // keys would be copied again.

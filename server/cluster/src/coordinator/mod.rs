@@ -362,7 +362,7 @@ impl Coordinator {
     }
 
     /// Sets how many replicas each slot should have, and schedules a new placement.
-    pub fn set_replicas(&mut self, now_ms: u64, replicas: usize) {
+    pub fn set_replicas_per_slot(&mut self, now_ms: u64, replicas: usize) {
         self.settings.replicas = replicas;
         self.publishing.schedule_at(now_ms);
     }
@@ -378,7 +378,7 @@ impl Coordinator {
     }
 
     /// Sets what happens without a quorum.
-    pub fn set_policy(&mut self, policy: PartitionPolicy) {
+    pub fn set_partition_policy(&mut self, policy: PartitionPolicy) {
         self.settings.policy = policy;
     }
 

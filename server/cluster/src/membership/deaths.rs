@@ -31,7 +31,7 @@ use super::{
 };
 
 /// How long a report of a refused connection stays valid (ms).
-const REFUSAL_VALID_MS: u64 = 3000;
+const REFUSAL_REPORT_LIFETIME_MS: u64 = 3000;
 /// How many members on average try an address themselves when they learn that it refuses connections.
 const REFUSAL_PROBERS_MEAN: f64 = 4.0;
 /// The largest number of suspected members that are told about the suspicion in one round.
@@ -46,7 +46,7 @@ pub(super) struct RefusedConnectionReports {
 impl RefusedConnectionReports {
     /// Records that `of` has refused a connection from `by`. Returns whether this report is new.
     pub(super) fn add(&mut self, of: Identity, by: Identity, now_ms: u64) -> bool {
-        self.found_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS);
+        self.found_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < REFUSAL_REPORT_LIFETIME_MS);
         self.found_ms.insert((of, by), now_ms).is_none()
     }
 
@@ -57,7 +57,9 @@ impl RefusedConnectionReports {
 
     /// Whether any member has recently reported that `of` refuses connections.
     pub(super) fn has_recent_report(&self, of: Identity, now_ms: u64) -> bool {
-        self.found_ms.iter().any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < REFUSAL_VALID_MS)
+        self.found_ms
+            .iter()
+            .any(|((found, _), at_ms)| *found == of && now_ms.saturating_sub(*at_ms) < REFUSAL_REPORT_LIFETIME_MS)
     }
 
     /// Whether `of` is dead: it has refused connections from two members. If no other member can check, a refusal to
@@ -258,7 +260,7 @@ mod tests {
     fn old_findings_do_not_count() {
         let mut refusals = RefusedConnectionReports::default();
         refusals.add(node(2), node(1), 0);
-        refusals.add(node(2), node(4), REFUSAL_VALID_MS);
+        refusals.add(node(2), node(4), REFUSAL_REPORT_LIFETIME_MS);
         assert!(!refusals.is_death_confirmed(node(2), node(1), [node(3), node(4)].into_iter()));
     }
 

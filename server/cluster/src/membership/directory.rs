@@ -219,7 +219,7 @@ impl MemberStates {
     }
 
     /// Marks the dead members whose addresses have refused connections.
-    pub(super) fn mark_ended(&mut self, has_refused: impl Fn(Identity) -> bool) {
+    pub(super) fn record_refused_connections(&mut self, has_refused: impl Fn(Identity) -> bool) {
         for state in self.all.values_mut().filter(|state| state.health() == Health::Dead) {
             state.has_refused = has_refused(state.gossip_id.identity);
             self.has_changed |= state.has_refused;

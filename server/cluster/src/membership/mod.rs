@@ -49,7 +49,7 @@ const TICK_MS: u64 = 100;
 /// postponed, so that it does not suspect other members.
 const OWN_STALL_THRESHOLD_MS: u64 = 600;
 /// How often old members are forgotten and missing infos are requested (ms).
-const MAINTENANCE_MS: u64 = 500;
+const MAINTENANCE_INTERVAL_MS: u64 = 500;
 /// How often a node compares what it knows with another member (ms). Up to half of this is added at random.
 const PUSH_PULL_INTERVAL_MS: u64 = 4000;
 /// The largest number of members that this node contacts at once when it tries to rejoin the cluster.
@@ -193,7 +193,7 @@ impl Membership {
             confirmed.into_iter().for_each(|gossip_id| self.declare_dead(gossip_id));
         }
         if now_ms >= self.maintenance_due_ms {
-            self.maintenance_due_ms = now_ms + MAINTENANCE_MS;
+            self.maintenance_due_ms = now_ms + MAINTENANCE_INTERVAL_MS;
             self.maintain();
         }
         self.process_pending_events();
@@ -203,7 +203,7 @@ impl Membership {
     #[must_use]
     pub fn next_due_ms(&self) -> u64 {
         let is_alone = self.states.all().len() == 0 && self.departure_ticks.is_none();
-        let tick_ms = self.runtime.now_ms + if is_alone { MAINTENANCE_MS } else { TICK_MS };
+        let tick_ms = self.runtime.now_ms + if is_alone { MAINTENANCE_INTERVAL_MS } else { TICK_MS };
         self.runtime.next_due_ms().map_or(tick_ms, |due_ms| due_ms.min(tick_ms))
     }
 
@@ -407,7 +407,7 @@ impl Membership {
             self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
         }
         self.directory.with(|known| {
-            self.states.mark_ended(|member| known.refusals.has_recent_report(member, now_ms));
+            self.states.record_refused_connections(|member| known.refusals.has_recent_report(member, now_ms));
             let forgotten =
                 self.states.forget_long_dead(&known.infos, self.tuning.forget_after, now_ms, |id| staying.contains(id));
             forgotten.iter().for_each(|id| drop(known.infos.remove(id)));

@@ -126,12 +126,12 @@ impl Step<'_> {
     }
 
     /// Gives the slot up to the rival, and broadcasts the rival's row. The broadcast is needed: nodes that see this
-    /// node alive accept an unconfirmed takeover only from this node. See [`Step::is_contested`].
+    /// node alive accept an unconfirmed takeover only from this node. See [`Step::is_takeover_from_live_owner`].
     fn concede_to_rival(&mut self, rival: Row) {
         self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
         *self.row = rival;
         self.set_role(Role::Follower);
-        self.order_follow_as(false);
+        self.tell_storage_to_follow_owner_as(false);
         self.data = self.data.map(|data| if data == Data::Own { Data::Behind } else { data });
         self.out.push(Output::Broadcast);
     }

@@ -19,7 +19,7 @@ impl Step<'_> {
     /// Whether `row` is an unconfirmed takeover of a slot whose owner this node still sees alive. The node that took
     /// over may have been cut off, and only believed the owner dead. So this node keeps following the old owner, until
     /// that owner concedes by sending `row` itself.
-    pub(super) fn is_contested(&self, row: &Row) -> bool {
+    pub(super) fn is_takeover_from_live_owner(&self, row: &Row) -> bool {
         let known = &*self.row;
         let may_be_handoff = row.claim == known.claim && epoch_counter(row.epoch) > epoch_counter(known.epoch);
         let is_claim = row.claim.firm == known.claim.firm && !may_be_handoff;
@@ -51,7 +51,7 @@ impl Step<'_> {
         }
         if has_new_epoch || before.has_holder(&me) || self.row.has_holder(&me) {
             self.slot.has_timer = false;
-            self.order_follow();
+            self.tell_storage_to_follow_owner();
         }
         if self.data == Some(Data::Whole) && before.replicas.contains(&me) && !self.must_stay_in_sync() {
             self.data = Some(Data::Behind);
@@ -63,11 +63,11 @@ impl Step<'_> {
         self.row.replicas.contains(&self.context.me) || self.row.owner == self.context.me
     }
 
-    pub(super) fn order_follow(&mut self) {
-        self.order_follow_as(self.must_stay_in_sync());
+    pub(super) fn tell_storage_to_follow_owner(&mut self) {
+        self.tell_storage_to_follow_owner_as(self.must_stay_in_sync());
     }
 
-    pub(super) fn order_follow_as(&mut self, is_replica: bool) {
+    pub(super) fn tell_storage_to_follow_owner_as(&mut self, is_replica: bool) {
         let is_dead = !matches!(self.standing(&self.row.owner), Standing::Alive | Standing::Unknown);
         let owner = (!is_dead).then_some(self.row.owner);
         // Raise the epoch to reject the dead owner's stream. A replica that agrees to a failover must not acknowledge

@@ -62,7 +62,7 @@ const ANSWER_TIMEOUT_MS: u32 = 800;
 /// it counts as forgotten.
 const UNKNOWN_NODE_WAIT_MS: u32 = 5_000;
 /// After several nodes were frozen together, how long a slot waits for a silent member, which may still be frozen.
-const LATE_THAW_WAIT_MS: u32 = 5_000;
+const FROZEN_MEMBER_WAIT_MS: u32 = 5_000;
 /// How long a whole database waits for its unreachable owner or replicas before it starts empty, under
 /// [`PartitionPolicy::Available`].
 const WHOLE_DATABASE_WAIT_MS: u32 = 30_000;
@@ -226,7 +226,7 @@ pub struct Slot {
     /// the freeze, and does not show that the data is current.
     was_waiting_at_freeze: bool,
     /// Whether this replica, after a freeze, has ignored a higher-ranked row because it still sees its owner alive
-    /// (`is_contested`). That row's owner may have executed writes, so this replica's data may be stale.
+    /// (`is_takeover_from_live_owner`). That row's owner may have executed writes, so this replica's data may be stale.
     has_seen_rival: bool,
     sent_changes: Option<Box<SentChangeList>>,
 }
@@ -273,11 +273,11 @@ impl Slot {
         matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Transfer { theirs: None, .. }), .. }))
     }
 
-    /// Whether this owner's slot is still parked after a freeze, and has waited at least `LATE_THAW_WAIT_MS` for
+    /// Whether this owner's slot is still parked after a freeze, and has waited at least `FROZEN_MEMBER_WAIT_MS` for
     /// members to confirm that its data is current.
     #[must_use]
     pub fn lacks_witnesses(&self) -> bool {
-        self.lacks_proof && self.is_owner() && !self.is_serving() && self.waited_ms >= LATE_THAW_WAIT_MS
+        self.lacks_proof && self.is_owner() && !self.is_serving() && self.waited_ms >= FROZEN_MEMBER_WAIT_MS
     }
 
     fn knows_rival(&self) -> bool {
@@ -459,7 +459,7 @@ impl Step<'_> {
             row: self.row,
             is_in_sync,
             is_admitted: self.is_admitted,
-            may_wait: self.slot.waited_ms < LATE_THAW_WAIT_MS,
+            may_wait: self.slot.waited_ms < FROZEN_MEMBER_WAIT_MS,
         })
     }
 
@@ -470,7 +470,7 @@ impl Step<'_> {
                 self.await_changes_after_freeze(from);
             }
             self.on_row_as_owner(row);
-        } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_contested(&row)) {
+        } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_takeover_from_live_owner(&row)) {
             if let Some(start) = self.takeover_instead_of_empty_claim(&row) {
                 self.fail_over(Vec::new(), start);
                 self.on_row_as_owner(row);
@@ -518,7 +518,7 @@ impl Step<'_> {
         if self.slot.is_owner() {
             self.clear_claim_votes();
         } else {
-            self.order_follow();
+            self.tell_storage_to_follow_owner();
         }
     }
 

@@ -286,7 +286,7 @@ impl Step<'_> {
         *self.row = Row { epoch: before.next_epoch(0, me), version: 0, owner: to, replicas, ..before };
         self.set_role(Role::Follower);
         self.data = Some(Data::Whole);
-        self.order_follow();
+        self.tell_storage_to_follow_owner();
     }
 
     pub(super) fn clear_claim_votes(&mut self) {

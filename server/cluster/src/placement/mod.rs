@@ -121,9 +121,9 @@ impl Draft {
         candidates.truncate(NODES_MAX);
         let nodes: Vec<Identity> = candidates.iter().map(|candidate| candidate.identity).collect();
         let on_ring: Vec<_> = candidates.iter().map(|candidate| (candidate.identity.id, candidate.weight)).collect();
-        let (zones, has_zones) = number_zones(&candidates);
+        let (zones, has_zones) = assign_zone_numbers(&candidates);
         let replica_count = replicas_wanted.min(nodes.len().saturating_sub(1));
-        let (held, has_owner) = present_holders(&nodes, current);
+        let (held, has_owner) = current_holders_among(&nodes, current);
         Self {
             weights: candidates.iter().map(|candidate| candidate.weight).collect(),
             ring: Ring::new(&on_ring),
@@ -191,7 +191,7 @@ impl Draft {
 }
 
 /// Returns each node's zone number, and whether any two nodes share a zone. A node without a zone gets its own number.
-fn number_zones(candidates: &[&Candidate]) -> (Vec<u16>, bool) {
+fn assign_zone_numbers(candidates: &[&Candidate]) -> (Vec<u16>, bool) {
     let mut first_of: BTreeMap<&str, u16> = BTreeMap::new();
     let mut zones = Vec::with_capacity(candidates.len());
     let mut has_zones = false;
@@ -204,7 +204,7 @@ fn number_zones(candidates: &[&Candidate]) -> (Vec<u16>, bool) {
 }
 
 /// The present holders of each slot among `nodes`, and whether the owner is among them.
-fn present_holders(nodes: &[Identity], current: &Holders) -> (Vec<Vec<u16>>, Vec<bool>) {
+fn current_holders_among(nodes: &[Identity], current: &Holders) -> (Vec<Vec<u16>>, Vec<bool>) {
     let index = |node: &Identity| nodes.binary_search(node).map_or(NO_NODE, |at| at as u16);
     let translated: Vec<u16> = current.nodes().iter().map(index).collect();
     let translate = |cell: &u16| translated.get(usize::from(*cell)).copied().filter(|node| *node != NO_NODE);

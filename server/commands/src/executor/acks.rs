@@ -34,7 +34,7 @@ fn too_few_replicas_error(in_sync: usize, wanted: usize) -> CommandError {
 }
 
 /// Whether a write may be refused, or may have to wait for replicas.
-pub(super) fn must_guard_writes(node: &Node, settings: &Settings) -> bool {
+pub(super) fn writes_need_replication_checks(node: &Node, settings: &Settings) -> bool {
     settings.cluster.write_acks > 0 || !node.cluster.may_write() || node.memory.has_replica_out_of_memory()
 }
 
@@ -43,7 +43,7 @@ impl Executor<'_, '_> {
     /// replica, requests that replica with priority, and returns where to retry. Fails without a required quorum, if a
     /// replica is out of memory, or if there are too few replicas and waiting is not possible.
     #[cold]
-    pub(super) fn check_write(
+    pub(super) fn check_quorum_and_replicas(
         &mut self,
         db: Database,
         spec: &'static CommandSpec,
@@ -125,7 +125,7 @@ impl Executor<'_, '_> {
         }
         let mut slots = Vec::new();
         self.ks.for_each_served_slot(|shard, slot| {
-            slots.push((WrittenSlot { slot, at: shard.position(slot) }, shard.replica_positions(slot)));
+            slots.push((WrittenSlot { slot, at: shard.position(slot) }, shard.listed_replica_stream_positions(slot)));
         });
         let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
         self.scratch.unacked.append(&mut UnackedWrite::group_by_replicas(slots, wanted.max(1), &reply, nth));

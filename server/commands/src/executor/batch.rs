@@ -15,7 +15,7 @@ use std::{
 use rondache_config::{cluster::ReadFrom, settings::SettingsView};
 use rondache_node::{
     Node,
-    session::{ReadWait, Session},
+    session::{OriginLoadWait, Session},
     state::blocked::BlockedHandle,
 };
 use rondache_protocol::{
@@ -35,7 +35,7 @@ use rondache_store::{
     keyspace::{CommandContext, ExpiryRole, Keyspace, Options},
     replicate::recent::Retention,
 };
-use rondache_system::{clock, secret::secret_u64};
+use rondache_system::{clock, secret::secure_random_u64};
 
 use super::{
     execute::{
@@ -153,7 +153,7 @@ impl Batch {
     ) -> BatchEnd {
         executor.node.stay_awake();
         if !session.read_wait.continues {
-            session.read_wait = ReadWait::default();
+            session.read_wait = OriginLoadWait::default();
         }
         let end = self.parse_and_execute_all(executor, session, input, out, mode);
         session.read_wait.continues = !matches!(end, BatchEnd::Drained);
@@ -192,7 +192,14 @@ impl Batch {
                 None | Some(Ok(ParseStep::Request { .. })) => {}
                 Some(Ok(ParseStep::Incomplete)) => return BatchEnd::Drained,
                 Some(Ok(ParseStep::Inline { args, end })) => {
-                    match run_inline(executor, session, &OwnedArgs::from_parts(args), end == buf.len(), out, mode) {
+                    match run_inline_request(
+                        executor,
+                        session,
+                        &OwnedArgs::from_parts(args),
+                        end == buf.len(),
+                        out,
+                        mode,
+                    ) {
                         Some(held @ BatchEnd::Before(_)) => {
                             parser.restart();
                             return held;
@@ -358,7 +365,7 @@ impl Batch {
             }
             let patience = self.load_wait_mode(request, begin, buf.len());
             let raw = if long.is_none() { buf.get(begin..request.end as usize) } else { None };
-            let end = run_one(executor, session, &planned, (raw, patience), out, mode);
+            let end = run_or_forward_request(executor, session, &planned, (raw, patience), out, mode);
             if matches!(end, Some(BatchEnd::Before(_))) {
                 *from = begin;
             } else {
@@ -387,7 +394,7 @@ fn is_read(command: u16) -> bool {
 /// Executes a request, or queues it for another node. `raw` is its RESP encoding, if that can be forwarded as it is.
 /// Returns `None` if the batch continues.
 #[inline(always)]
-fn run_one(
+fn run_or_forward_request(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
     planned: &PreparedCommand<'_>,
@@ -401,7 +408,7 @@ fn run_one(
     {
         return Some(BatchEnd::Before(DelayReason::Replies));
     }
-    let mut command_context = executor.context_of(session);
+    let mut command_context = executor.keyspace_context_for(session);
     if let BatchMode::Serve(served) = mode {
         (command_context.write_id, command_context.reader) = (Some(served.write_id()), served.reader);
         executor.served =
@@ -513,7 +520,7 @@ fn hash_and_prefetch_keys(executor: &Executor<'_, '_>, spec: &CommandSpec, args:
     }
 }
 
-fn run_inline(
+fn run_inline_request(
     executor: &mut Executor<'_, '_>,
     session: &mut Session,
     args: &OwnedArgs,
@@ -535,7 +542,7 @@ fn run_inline(
     let index = executor.settings.command_index(args.get(0));
     let planned = PreparedCommand { args, index, hashed: HashedKeys::default() };
     let patience = if is_last && index.is_some_and(is_read) { LoadWaitMode::Retries } else { LoadWaitMode::None };
-    let end = run_one(executor, session, &planned, (None, patience), out, mode);
+    let end = run_or_forward_request(executor, session, &planned, (None, patience), out, mode);
     if !matches!(end, Some(BatchEnd::Before(_))) {
         let mut ran = ExecutedRequests::default();
         ran.add(&planned, &end);
@@ -560,7 +567,7 @@ pub struct Runner {
 impl Runner {
     /// Creates a runner, and registers its counters with the node.
     pub fn new(node: &Node) -> Self {
-        let tools = ThreadResources::with_stats(secret_u64(), node.stats.register_worker());
+        let tools = ThreadResources::with_stats(secure_random_u64(), node.stats.register_worker());
         Self { long: None, batch: Batch::default(), settings: node.settings.view(), tools }
     }
 
@@ -593,7 +600,7 @@ impl Runner {
         let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
         let conditions = &mut executor.conditions;
         (conditions.caller, conditions.is_clustered) = (caller, mode.is_clustered());
-        conditions.guards_writes = super::acks::must_guard_writes(node, settings);
+        conditions.guards_writes = super::acks::writes_need_replication_checks(node, settings);
         conditions.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
         if node.pause.delays_writes(now_ms) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
@@ -606,8 +613,8 @@ impl Runner {
         executor.timer.finish(executor.stats);
         ks.release();
         node.store.trim_small_queue();
-        node.memory.count_reply_buffer(out.capacity());
-        node.memory.publish_unless_large();
+        node.memory.note_reply_buffer_size(out.capacity());
+        node.memory.publish_thread_usage_unless_large();
         self.tools.stats.add_keyspace_counts(&ks.take_counts());
         if let BatchMode::Serve(served) = mode
             && served.is_unit

@@ -87,7 +87,7 @@ pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace
     // Enable the ownership and replica checks: an unblocked command may write, if its key has been created again
     // meanwhile.
     executor.conditions.is_clustered = node.cluster.routing.is_clustered();
-    executor.conditions.guards_writes = super::acks::must_guard_writes(node, &settings);
+    executor.conditions.guards_writes = super::acks::writes_need_replication_checks(node, &settings);
     serve_clients_of_ready_keys(&mut executor);
 }
 
@@ -150,7 +150,7 @@ fn retry_blocked_command(executor: &mut Executor<'_, '_>, waiting: &BlockedComma
     let args = waiting.args.as_args();
     let mut shards = Vec::new();
     let db = executor.node.store.database(waiting.command_context.db);
-    rondache_request::keys::add_shards(db, command.spec, &args, &mut shards);
+    rondache_request::keys::append_shards_of_keys(db, command.spec, &args, &mut shards);
     executor.ks.hold_shards(&mut shards);
     executor.ks.begin_command(CommandContext {
         now_ms: executor.ks.now_ms(),

@@ -16,7 +16,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::{Slots, named_subcommand, selected_db, slots_of},
+    keys::{Slots, selected_db, slots_of, subcommand_or_own_spec},
     table::LastCommand,
 };
 
@@ -49,7 +49,9 @@ impl Executor<'_, '_> {
         if session.caller.is_on_sentinel_port() {
             return Ok(None);
         }
-        if let Some(refusal) = self.node.scripts.busy.busy_error_for(spec.flags | named_subcommand(spec, args).flags) {
+        if let Some(refusal) =
+            self.node.scripts.busy.busy_error_for(spec.flags | subcommand_or_own_spec(spec, args).flags)
+        {
             if spec.connection == ConnectionEffect::Executes && session.transaction.is_some() {
                 // A client that has sent EXEC assumes that its transaction is over, whatever the reply is.
                 end(session, self.ks);
@@ -61,7 +63,7 @@ impl Executor<'_, '_> {
         }
         // Only a single node replies `LOADING`. In a cluster, requests wait until their slot is loaded.
         let is_loading = self.node.snapshots.is_loading() && !self.conditions.is_clustered;
-        if is_loading && !named_subcommand(spec, args).flags.contains(Flags::LOADING) {
+        if is_loading && !subcommand_or_own_spec(spec, args).flags.contains(Flags::LOADING) {
             return Err(CommandError::coded("LOADING Redis is loading the dataset in memory"));
         }
         if session.is_resp2_subscriber() && !spec.connection.is_allowed_while_subscribed() {
@@ -81,13 +83,13 @@ impl Executor<'_, '_> {
             self.node.monitor_command(session, spec, args);
             return Ok(None);
         }
-        if named_subcommand(spec, args).flags.contains(Flags::NO_MULTI) {
+        if subcommand_or_own_spec(spec, args).flags.contains(Flags::NO_MULTI) {
             let name = LastCommand::of(index, args).name();
             return Err(CommandError::err(format_args!("Command '{name}' not allowed inside a transaction")));
         }
         match spec.connection {
             ConnectionEffect::Executes => self.run_exec(session, spec, index, args, out),
-            effect if !effect.is_queued() => {
+            effect if !effect.is_queued_in_transaction() => {
                 self.node.monitor_command(session, spec, args);
                 Ok(None)
             }
@@ -152,7 +154,7 @@ impl Executor<'_, '_> {
             }
         }
         if session.is_redirected(&self.node.store) {
-            self.check_redirect_queued(session, std::iter::once((db, spec, *args)))?;
+            self.check_transaction_redirect(session, std::iter::once((db, spec, *args)))?;
         }
         let Some(transaction) = &mut session.transaction else { return Ok(None) };
         let len = transaction.bytes() + args.encoded_len();
@@ -179,7 +181,7 @@ impl Executor<'_, '_> {
     ) -> CommandResult {
         let is_watching = session.watch.is_some() || session.remote.watched != Slots::None;
         let Some(transaction) = &mut session.transaction else { return Ok(()) };
-        let changes_session = changes_session(named_subcommand(spec, args));
+        let changes_session = changes_session(subcommand_or_own_spec(spec, args));
         transaction.changes_session |= changes_session;
         transaction.has_keys =
             transaction.has_keys || is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
@@ -198,7 +200,7 @@ impl Executor<'_, '_> {
     fn is_paused_for(&self, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) -> bool {
         let pause = &self.node.pause;
         let may_write = |spec, args: &Args<'_>| {
-            named_subcommand(spec, args).flags.intersects(WRITE_PAUSE_FLAGS)
+            subcommand_or_own_spec(spec, args).flags.intersects(WRITE_PAUSE_FLAGS)
                 && !scripting::declares_no_writes(self.node, spec, args)
         };
         let queued =

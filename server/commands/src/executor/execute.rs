@@ -24,7 +24,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::{HashedKeys, SlotSet, Slots, add_shards, first_slot_of, named_subcommand, uses_all_slots},
+    keys::{HashedKeys, SlotSet, Slots, append_shards_of_keys, first_slot_of, subcommand_or_own_spec, uses_all_slots},
     table,
 };
 use rondache_store::{
@@ -38,7 +38,7 @@ use crate::handlers::{
     ctx::{BlockSpec, BlockingContext, Command, Ctx, track_read_keys},
     long_replies::{LongReplies, StringReplyWriter},
     registry, sentinel, timing,
-    timing::{BatchTimer, FastCommandRuns},
+    timing::{BatchTimer, UntimedCommandCounts},
     unknown_command_error,
 };
 
@@ -191,7 +191,7 @@ impl<'e, 's> Executor<'e, 's> {
 
     /// The keyspace context (database, client, time) for a session's next command.
     #[inline(always)]
-    pub(super) fn context_of(&self, session: &Session) -> CommandContext {
+    pub(super) fn keyspace_context_for(&self, session: &Session) -> CommandContext {
         let (db, client_id, touch) = (session.db, session.client.id, !session.modes.no_touch);
         CommandContext {
             db,
@@ -325,8 +325,8 @@ impl<'e, 's> Executor<'e, 's> {
             && may_read_replicas(session);
         let remote = |place| Ok(Some(Outcome::Remote(RemoteRoute { place, reads_replica, lacks_replicas: false })));
         // Commands inside an open transaction are never forwarded.
-        let is_routed =
-            !is_redirected || !spec.single_key && named_subcommand(spec, &planned.args).spans_cluster_at_any_port();
+        let is_routed = !is_redirected
+            || !spec.single_key && subcommand_or_own_spec(spec, &planned.args).spans_cluster_at_any_port();
         if self.conditions.is_clustered && is_routed && session.transaction.is_none() {
             match self
                 .route_command(spec, planned, reads_replica)
@@ -353,7 +353,7 @@ impl<'e, 's> Executor<'e, 's> {
             }
         }
         if !session.is_plain && !session.caller.is_node() && session.client.mailbox.has_pending() {
-            write_earlier_messages(session, out);
+            write_pending_pushes(session, out);
         }
         self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if is_redirected {
@@ -376,7 +376,9 @@ impl<'e, 's> Executor<'e, 's> {
             }
         }
         if self.conditions.guards_writes && spec.flags.contains(Flags::WRITE) {
-            return Ok(self.check_write(self.ks.database(), spec, &planned.args)?.map(Outcome::lacking_replicas));
+            return Ok(self
+                .check_quorum_and_replicas(self.ks.database(), spec, &planned.args)?
+                .map(Outcome::lacking_replicas));
         }
         Ok(None)
     }
@@ -718,7 +720,7 @@ impl<'e, 's> Executor<'e, 's> {
         if !shards.is_empty() {
             return self.ks.lock(ShardsToLock::Many(shards));
         }
-        add_shards(db, spec, &planned.args, shards);
+        append_shards_of_keys(db, spec, &planned.args, shards);
         if shards.is_empty() {
             // SCAN and similar commands name no key, and lock one shard at a time.
             self.ks.release();
@@ -779,7 +781,7 @@ fn reset_caching_and_deliver_pushes(
     out: &mut Vec<u8>,
 ) {
     let configures =
-        |index| named_subcommand(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
+        |index| subcommand_or_own_spec(command::spec(index), &planned.args).connection == ConnectionEffect::Configures;
     // Reset CLIENT CACHING after one command or transaction. For a remote request, the forwarding code resets it.
     if session.transaction.is_none()
         && !is_remote
@@ -802,7 +804,7 @@ fn reset_caching_and_deliver_pushes(
 /// `Mailbox::take` moves, to save memory: the mailboxes of all subscribers share one copy of a message, but each `out`
 /// needs its own.
 #[cold]
-fn write_earlier_messages(session: &Session, out: &mut Vec<u8>) {
+fn write_pending_pushes(session: &Session, out: &mut Vec<u8>) {
     let mailbox = &session.client.mailbox;
     if session.pushes.tracking.is_some() {
         mailbox.take_up_to(mailbox.received_count(), out);
@@ -815,7 +817,7 @@ fn write_earlier_messages(session: &Session, out: &mut Vec<u8>) {
 pub struct ThreadResources {
     /// The counters of this thread.
     pub stats: Arc<CachePadded<WorkerStats>>,
-    shared_runs: FastCommandRuns,
+    shared_runs: UntimedCommandCounts,
     /// Buffers that commands reuse.
     pub scratch: Scratch,
 }
@@ -829,7 +831,7 @@ impl ThreadResources {
     /// Creates resources whose commands count in `stats`. `seed` determines their random choices.
     pub(crate) fn with_stats(seed: u64, stats: Arc<CachePadded<WorkerStats>>) -> Self {
         let scratch = Scratch { rng: fastrand::Rng::with_seed(seed), ..Scratch::default() };
-        Self { stats, shared_runs: FastCommandRuns::new(), scratch }
+        Self { stats, shared_runs: UntimedCommandCounts::new(), scratch }
     }
 }
 
@@ -859,7 +861,7 @@ impl ForwardedGroupState {
     /// The state for executing `group`. `ends` is an empty buffer. `link` is the client id of the other node's link.
     pub fn new(ends: Vec<(Status, usize)>, group: &RequestGroup<'_>, link: u64, full_at: usize) -> Self {
         let request_options = &group.request_options;
-        let id = reader_id(link, request_options.client | request_options.reader);
+        let id = local_id_for_remote_client(link, request_options.client | request_options.reader);
         Self {
             ends,
             first: group.first,
@@ -882,6 +884,6 @@ impl ForwardedGroupState {
 
 /// Builds a local id for a client of another node. The top bit keeps it distinct from the ids of this node's own
 /// clients.
-pub fn reader_id(link: u64, client: u64) -> u64 {
+pub fn local_id_for_remote_client(link: u64, client: u64) -> u64 {
     1 << 63 | link << 32 ^ client
 }

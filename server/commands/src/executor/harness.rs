@@ -190,7 +190,7 @@ pub fn run_on(
     let mut keyspace = Keyspace::with_options(&node.store, &node.hub, command_context, options);
     tools.scratch.clear();
     let mut executor = Executor::new(node, &settings, &mut keyspace, tools);
-    executor.conditions.guards_writes = super::acks::must_guard_writes(node, &settings);
+    executor.conditions.guards_writes = super::acks::writes_need_replication_checks(node, &settings);
     executor.conditions.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
     let group = |first| RequestGroup { request_options: RequestOptions::default(), count: 1, first, requests: &[] };
     let mut served =

@@ -8,7 +8,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::CommandError,
-    keys::{Slots, Split, named_subcommand, slots_of, split_of, uses_all_slots, whole_database_slot_for},
+    keys::{Slots, Split, slots_of, split_of, subcommand_or_own_spec, uses_all_slots, whole_database_slot_for},
 };
 use rondache_store::scan::SlotCursor;
 
@@ -94,7 +94,7 @@ impl Executor<'_, '_> {
                 Some(split) => Ok(ExecutionTarget::Split(split)),
                 None if spec.spread == Spread::FirstReady => Ok(ExecutionTarget::FirstReady),
                 // A key lacks its value, as in `MSET a 1 b`. Run it here, so that the handler returns the arity error.
-                None if spec.lacks_last_value(args.len()) => Ok(ExecutionTarget::Here),
+                None if spec.has_key_without_value(args.len()) => Ok(ExecutionTarget::Here),
                 None => Err(CROSS_SLOT),
             },
         }
@@ -143,7 +143,7 @@ impl Executor<'_, '_> {
         spec: &'static CommandSpec,
         args: &Args<'_>,
     ) -> Result<Option<ExecutionTarget>, CommandError> {
-        let place = match named_subcommand(spec, args).spread {
+        let place = match subcommand_or_own_spec(spec, args).spread {
             _ if whole_database_slot_for(db, spec).is_some() => return Ok(None),
             Spread::AllNodes(_) | Spread::AllSlots(_) if self.conditions.caller.is_node() => ExecutionTarget::Here,
             Spread::AllNodes(Merge::Replicas) => {

@@ -20,7 +20,7 @@ use rondache_request::{
     args::Args,
     error::CommandError,
     failure::ForwardFailure,
-    keys::{HashedKeys, for_each_slot, named_subcommand},
+    keys::{HashedKeys, for_each_slot, subcommand_or_own_spec},
 };
 use rondache_store::keyspace::ExpiryRole;
 
@@ -126,7 +126,7 @@ impl Executor<'_, '_> {
         let Some(slot) = single_slot_of_keys(self.ks.database(), spec, &planned.args, &planned.hashed)? else {
             return Ok(None);
         };
-        match decide_redirect(self.node, session, named_subcommand(spec, &planned.args).flags, slot) {
+        match decide_redirect(self.node, session, subcommand_or_own_spec(spec, &planned.args).flags, slot) {
             // Defer the command, so that it does not overtake an earlier request of the batch that waits for this slot.
             RedirectDecision::Here | RedirectDecision::OnReplica if self.scratch.refused.contains(slot) => {
                 Ok(Some(slot))
@@ -143,7 +143,7 @@ impl Executor<'_, '_> {
 
     /// Checks Redis Cluster's rules for a transaction's commands: all keys must be in one slot, which must be on this
     /// node. Returns whether this node executes them as owner or as replica.
-    pub(super) fn check_redirect_queued<'a>(
+    pub(super) fn check_transaction_redirect<'a>(
         &self,
         session: &Session,
         commands: impl Iterator<Item = (Database, &'static CommandSpec, Args<'a>)>,
@@ -154,7 +154,7 @@ impl Executor<'_, '_> {
             if *only.get_or_insert(slot) != slot {
                 return Err(CommandError::coded(CROSS_SLOT));
             }
-            writes |= !named_subcommand(spec, &args).flags.contains(Flags::READONLY);
+            writes |= !subcommand_or_own_spec(spec, &args).flags.contains(Flags::READONLY);
         }
         let Some(slot) = only else { return Ok(ExpiryRole::Owner) };
         let flags = if writes { Flags::WRITE } else { Flags::READONLY };

@@ -15,7 +15,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::{Slots, add_shards, selected_db, slots_of, uses_all_slots},
+    keys::{Slots, append_shards_of_keys, selected_db, slots_of, uses_all_slots},
     table::LastCommand,
 };
 use rondache_store::keyspace::{Busy, ExpiryRole, ShardsToLock};
@@ -87,7 +87,7 @@ impl Executor<'_, '_> {
             return Err(CommandError::err("EXEC without MULTI"));
         };
         session.update_is_plain();
-        let executed = match self.exec_queue(session, &transaction, out) {
+        let executed = match self.check_and_run_transaction(session, &transaction, out) {
             // Reply `UNKNOWN` to a retry: the error would imply that nothing ran, but the first attempt may have been
             // executed.
             Err(_) if self.retry_age_ms().is_some() => Ok(Outcome::Unknown),
@@ -103,7 +103,7 @@ impl Executor<'_, '_> {
         executed
     }
 
-    fn exec_queue(
+    fn check_and_run_transaction(
         &mut self,
         session: &mut Session,
         transaction: &Transaction,
@@ -163,7 +163,7 @@ impl Executor<'_, '_> {
         }
         if session.is_redirected(&self.node.store) {
             let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
-            if self.check_redirect_queued(session, queued)? == ExpiryRole::Replica {
+            if self.check_transaction_redirect(session, queued)? == ExpiryRole::Replica {
                 self.read_as_replica();
             }
         }
@@ -178,7 +178,7 @@ impl Executor<'_, '_> {
             self.reply_writer(session, out).null_array();
             return Ok(Outcome::Done);
         }
-        self.run_all(session, &commands, out)
+        self.run_transaction_commands(session, &commands, out)
     }
 
     /// Checks the permissions for the queued commands again, because users have changed since MULTI.
@@ -206,14 +206,14 @@ impl Executor<'_, '_> {
     }
 
     /// Executes a transaction's commands. Their shards must be locked.
-    fn run_all(
+    fn run_transaction_commands(
         &mut self,
         session: &mut Session,
         commands: &[QueuedCommand<'_>],
         out: &mut Vec<u8>,
     ) -> Result<Outcome, CommandError> {
         let is_guarded = self.conditions.guards_writes && commands.iter().any(|queued| queued.has_flags(Flags::WRITE));
-        if is_guarded && let Some(place) = self.check_writes(commands)? {
+        if is_guarded && let Some(place) = self.check_quorum_and_replicas_for_all(commands)? {
             return Ok(Outcome::lacking_replicas(place));
         }
         let mut reply_from = out.len();
@@ -264,10 +264,13 @@ impl Executor<'_, '_> {
 
     /// Checks the quorum and the replicas for each write of a transaction. Returns where to retry the transaction if it
     /// must wait for a new replica.
-    fn check_writes(&mut self, commands: &[QueuedCommand<'_>]) -> Result<Option<ExecutionTarget>, CommandError> {
+    fn check_quorum_and_replicas_for_all(
+        &mut self,
+        commands: &[QueuedCommand<'_>],
+    ) -> Result<Option<ExecutionTarget>, CommandError> {
         for queued in commands.iter().filter(|queued| queued.has_flags(Flags::WRITE)) {
             if let Some(ExecutionTarget::Owner(slot)) =
-                self.check_write(queued.db, queued.command.spec, &queued.args)?
+                self.check_quorum_and_replicas(queued.db, queued.command.spec, &queued.args)?
             {
                 return Ok(Some(ExecutionTarget::Unit(slot)));
             }
@@ -285,7 +288,7 @@ impl Executor<'_, '_> {
             {
                 return self.ks.lock(ShardsToLock::All);
             }
-            add_shards(queued.db, queued.command.spec, &queued.args, &mut shards);
+            append_shards_of_keys(queued.db, queued.command.spec, &queued.args, &mut shards);
         }
         for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
             shards.push(self.node.store.key(*db, key).shard());

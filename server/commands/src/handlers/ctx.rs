@@ -15,7 +15,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::{Args, OwnedArgs},
     error::{CommandError, CommandResult},
-    keys::{HashedKeys, first_slot_of, named_subcommand},
+    keys::{HashedKeys, first_slot_of, subcommand_or_own_spec},
     table,
     timeout::TimeoutReply,
 };
@@ -314,7 +314,7 @@ pub(crate) fn track_read_keys(node: &Node, session: &Session, spec: &'static Com
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys = found.iter().map(|key| args.get(key.index));
     match session.pushes.tracked_by {
-        Some(reader) => keys.for_each(|key| node.hub.tracking.report_read(reader, key)),
+        Some(reader) => keys.for_each(|key| node.hub.tracking.record_or_forward_read(reader, key)),
         None => node.hub.tracking.record_reads(session.client.id, keys),
     }
 }
@@ -369,7 +369,7 @@ impl Ctx<'_, '_> {
 /// Deletes those of a command's keys that it found expired.
 #[cold]
 pub(crate) fn delete_expired_keys_of(ks: &mut Keyspace<'_>, spec: &'static CommandSpec, args: &Args<'_>) {
-    let spec = named_subcommand(spec, args);
+    let spec = subcommand_or_own_spec(spec, args);
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys: Vec<Key<'_>> = found.iter().map(|key| ks.key(args.get(key.index))).collect();
     ks.delete_found_expired(&keys);

@@ -50,7 +50,7 @@ impl Ctx<'_, '_> {
         let percent = match settings.shield.matching_rule(key.bytes).map(|rule| rule.options.jitter_percent) {
             // No jitter when a value is reloaded near its expiry: the deadlines were spread when the keys were first
             // stored, and shorter TTLs would only cause more loads.
-            Some(_) if self.ks.is_being_renewed(key) => 0,
+            Some(_) if self.ks.is_being_reloaded_because_due(key) => 0,
             of_rule => of_rule.unwrap_or(settings.ttl_jitter_percent),
         };
         let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };

@@ -162,7 +162,7 @@ fn round_to_seconds(ms: u64) -> u64 {
 /// and the present time.
 fn reply_with_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl FnOnce(u64, u64) -> u64) -> CommandResult {
     let key = ctx.key(args, 1);
-    let shown = match ctx.ks.read_with(&key, false).map(|entry| entry.deadline_ms()) {
+    let shown = match ctx.ks.read_with_touch_option(&key, false).map(|entry| entry.deadline_ms()) {
         None => -2,
         Some(None) => -1,
         Some(Some(deadline_ms)) => i64::try_from(show(deadline_ms, ctx.now_ms())).unwrap_or(i64::MAX),

@@ -174,13 +174,13 @@ const SELF_TEST_ELEMENTS: u64 = 100_000;
 
 /// `PFSELFTEST`
 fn pfselftest(ctx: &mut Ctx<'_, '_>, _args: &Args<'_>) -> CommandResult {
-    compare_encodings(ctx.rng.u64(..), ctx.settings.hll_sparse_bytes_max)?;
+    check_dense_and_sparse_agree(ctx.rng.u64(..), ctx.settings.hll_sparse_bytes_max)?;
     ctx.reply.ok();
     Ok(())
 }
 
 /// Checks that the dense and sparse encodings give the same estimate, and that it is close to the true count.
-fn compare_encodings(seed: u64, sparse_bytes_max: usize) -> CommandResult {
+fn check_dense_and_sparse_agree(seed: u64, sparse_bytes_max: usize) -> CommandResult {
     const ENCODINGS_DISAGREE_ERROR: CommandError = CommandError::coded("ERR TESTFAILED dense/sparse disagree");
     let mut dense = hyperloglog::create();
     hyperloglog::to_dense(&mut dense)?;
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn the_self_test_passes_with_any_sparse_limit() {
         for sparse_bytes_max in [0, 100, 3000] {
-            assert_eq!(super::compare_encodings(0x5eed, sparse_bytes_max), Ok(()), "{sparse_bytes_max}");
+            assert_eq!(super::check_dense_and_sparse_agree(0x5eed, sparse_bytes_max), Ok(()), "{sparse_bytes_max}");
         }
     }
 }

@@ -129,7 +129,7 @@ fn publish(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `SPUBLISH shardchannel message`
 fn spublish(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let sent = ctx.node.hub.channels.publish_to_shard(args.get(1), args.get(2));
+    let sent = ctx.node.hub.channels.publish_to_shard_channel(args.get(1), args.get(2));
     ctx.node.hub.broadcasts.publish(ChannelKind::Shard, args.get(1), args.get(2));
     ctx.reply.count(sent);
     Ok(())

@@ -15,7 +15,7 @@ const PRECISE_TIMING_THRESHOLD_US: i64 = 1000;
 
 /// The commands of a batch that are not measured individually. Each pair holds a command's index in the statistics, and
 /// the number of its consecutive calls.
-pub(crate) type FastCommandRuns = Vec<(u16, u32)>;
+pub(crate) type UntimedCommandCounts = Vec<(u16, u32)>;
 
 /// Measures one batch.
 pub(crate) struct BatchTimer<'w> {
@@ -28,11 +28,11 @@ pub(crate) struct BatchTimer<'w> {
     individually_timed_ns: u64,
     /// The commands that are not timed individually. They split the batch's remaining time evenly. The buffer is
     /// reused.
-    untimed_commands: &'w mut FastCommandRuns,
+    untimed_commands: &'w mut UntimedCommandCounts,
 }
 
 impl<'w> BatchTimer<'w> {
-    pub(crate) fn start(settings: &Settings, untimed_commands: &'w mut FastCommandRuns) -> Self {
+    pub(crate) fn start(settings: &Settings, untimed_commands: &'w mut UntimedCommandCounts) -> Self {
         untimed_commands.clear();
         Self {
             started_ns: clock::monotonic_ns(),

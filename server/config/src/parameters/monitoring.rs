@@ -23,8 +23,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "notify-keyspace-events",
         ValueFormat::Text("letters out of Ag$lshzxeKEtmdn"),
-        |s| texts::show_events(s.notify_events),
-        |s, text| texts::read_events(text).map(|events| s.notify_events = events),
+        |s| texts::show_keyspace_events(s.notify_events),
+        |s, text| texts::read_keyspace_events(text).map(|events| s.notify_events = events),
         "Which changes of keys are published: `KEA` for all. Empty: none.",
     )
     .cluster_wide(),

@@ -26,7 +26,7 @@ const EVENT_LETTERS: [(char, EventClass); 14] = [
     ('m', EventClass::KEY_MISS),
 ];
 
-pub(super) fn read_events(text: &str) -> Result<EventClass, String> {
+pub(super) fn read_keyspace_events(text: &str) -> Result<EventClass, String> {
     let mut events = EventClass::empty();
     for letter in text.chars() {
         events |= match letter {
@@ -40,7 +40,7 @@ pub(super) fn read_events(text: &str) -> Result<EventClass, String> {
     Ok(events)
 }
 
-pub(super) fn show_events(events: EventClass) -> String {
+pub(super) fn show_keyspace_events(events: EventClass) -> String {
     let is_all = events.contains(EventClass::ALL);
     let mut text = String::new();
     if is_all {
@@ -165,9 +165,9 @@ mod tests {
         for (given, shown) in
             [("KEA", "AKE"), ("g$lshzxetd", "A"), ("nmKE", "nKEm"), ("Kx", "xK"), ("", ""), ("Elg", "glE")]
         {
-            assert_eq!(show_events(read_events(given).unwrap()), shown, "{given}");
+            assert_eq!(show_keyspace_events(read_keyspace_events(given).unwrap()), shown, "{given}");
         }
-        assert!(read_events("KEy").is_err());
+        assert!(read_keyspace_events("KEy").is_err());
     }
 
     #[test]

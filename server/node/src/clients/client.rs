@@ -296,7 +296,7 @@ impl Client {
 
     /// Asks the connection to end its wait at another node (CLIENT UNBLOCK). Returns `false` if there is no such wait,
     /// or if its end was already requested.
-    pub fn unblock_remotely(&self, with_error: bool) -> bool {
+    pub fn request_remote_unblock(&self, with_error: bool) -> bool {
         let wanted = if with_error { RemoteWait::EndAsError } else { RemoteWait::EndAsTimeout };
         let (waiting, wanted) = (RemoteWait::Waiting as u8, wanted as u8);
         let is_told = self.remote_wait.compare_exchange(waiting, wanted, Ordering::AcqRel, Ordering::Relaxed).is_ok();

@@ -172,7 +172,7 @@ impl Mailbox {
 
     /// Sets the number of output bytes that the socket has not taken yet. Only the connection's task may call it.
     #[inline]
-    pub fn set_unsent(&self, bytes: usize) {
+    pub fn set_unsent_bytes(&self, bytes: usize) {
         if self.unsent_bytes.load(Ordering::Relaxed) != bytes {
             self.unsent_bytes.store(bytes, Ordering::Relaxed);
         }
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn unsent_bytes_count_against_the_limit() {
         let mailbox = Mailbox::default();
-        mailbox.set_unsent(11);
+        mailbox.set_unsent_bytes(11);
         assert!(mailbox.close_if_over_limit(&OutputLimit { hard_bytes: 10, ..NO_LIMIT }));
         assert!(mailbox.is_closing());
     }

@@ -54,7 +54,7 @@ const BUFFER_COPIES_STANDALONE: u64 = 3;
 const BUFFER_COPIES_CLUSTERED: u64 = 10;
 
 /// A reply may exceed the size of the node's data by this many bytes.
-pub(super) const REPLY_SURPLUS_BYTES: usize = 64 * 1024 * 1024;
+pub(super) const REPLY_BYTES_BEYOND_DATASET_MAX: usize = 64 * 1024 * 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct InFlightBudget {
@@ -90,7 +90,7 @@ impl InFlightCharge {
     pub fn set(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if before != bytes {
-            self.memory.count_in_flight(before, bytes);
+            self.memory.note_in_flight_buffer_resized(before, bytes);
         }
     }
 
@@ -115,7 +115,7 @@ impl Drop for InFlightCharge {
 }
 
 impl Memory {
-    pub(super) fn set_budget(&self, settings: &Settings) {
+    pub(super) fn set_in_flight_budget(&self, settings: &Settings) {
         let bytes = match settings.maxmemory_bytes {
             0 => 0,
             bytes => (bytes / MAXMEMORY_TO_BUDGET_RATIO).max(BUDGET_BYTES_MIN),
@@ -230,6 +230,6 @@ impl ReplyLimit for Memory {
             0 => data_bytes,
             client_bytes_max => data_bytes.min(client_bytes_max),
         };
-        (REPLY_SURPLUS_BYTES + bytes as usize).min(self.buffer_len_max())
+        (REPLY_BYTES_BEYOND_DATASET_MAX + bytes as usize).min(self.buffer_len_max())
     }
 }

@@ -101,7 +101,7 @@ impl Memory {
     }
 
     /// Resets the number of freed keys (`CONFIG RESETSTAT`).
-    pub fn reset_freed_keys(&self) {
+    pub fn reset_freed_key_count(&self) {
         self.freeing.work.lock().freed_keys = 0;
     }
 }

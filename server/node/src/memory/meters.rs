@@ -267,7 +267,7 @@ impl Memory {
     /// reply that is not yet counted as a buffer, and other threads would evict keys for it. It is published with the
     /// next buffer count or write, or when the thread parks.
     #[inline]
-    pub fn publish_unless_large(&self) {
+    pub fn publish_thread_usage_unless_large(&self) {
         let drift = self.meters.unpublished_delta_bytes();
         if drift != 0 && (!self.is_limited() || drift <= super::budget::SMALL_BUFFER_BYTES_MAX as i64) {
             self.publish_thread_usage();
@@ -305,7 +305,7 @@ impl Memory {
     }
 
     /// Records that the size of a client's buffers has changed.
-    pub fn count_client_buffers(&self, before: usize, now: usize) {
+    pub fn note_client_buffers_resized(&self, before: usize, now: usize) {
         if now < before {
             // Publish this thread's lower total first. The keys' memory is computed as the total minus the buffers, so
             // other threads would otherwise count the freed buffer as keys.
@@ -322,7 +322,7 @@ impl Memory {
     }
 
     /// Records that the size of an in-flight buffer of this thread has changed. No keys are evicted for it.
-    pub fn count_in_flight(&self, before: usize, now: usize) {
+    pub fn note_in_flight_buffer_resized(&self, before: usize, now: usize) {
         // Count growth before publishing, and shrinkage afterwards, so that no other thread mistakes the buffer for
         // memory of keys.
         self.meters.in_flight_buffer_bytes.fetch_add(now.saturating_sub(before), Relaxed);
@@ -333,11 +333,11 @@ impl Memory {
 
     /// Records the size of the buffer for replies that this worker's clients share.
     #[inline]
-    pub fn count_reply_buffer(&self, bytes: usize) {
-        // Count only on the node's own threads. `REPLY_BUFFER` holds the previous size per thread, and would be wrong
-        // in a service that embeds the node and moves a buffer between its threads.
+    pub fn note_reply_buffer_size(&self, bytes: usize) {
+        // This counts the change from the size last recorded on this thread. Skip the threads of a service that embeds
+        // the node: there a buffer can move between threads, so the last size may be another buffer's.
         if REPLY_BUFFER.get() != bytes && self.meters.this_thread_cell().is_some() {
-            self.count_client_buffers(REPLY_BUFFER.replace(bytes), bytes);
+            self.note_client_buffers_resized(REPLY_BUFFER.replace(bytes), bytes);
         }
     }
 }

@@ -53,7 +53,7 @@ use self::{
 const EVICTION_SAMPLES: usize = 16;
 
 /// A write increments [`Memory::eviction_progress`] each time it has evicted this many keys.
-const LONG_EVICTION_KEYS: u64 = 1024;
+const EVICTIONS_PER_PROGRESS_REPORT: u64 = 1024;
 
 /// A lowered memory limit takes effect in steps of this size, or of twice this size on a node that holds replicas.
 const LIMIT_STEP_BYTES: u64 = 256 * 1024;
@@ -127,10 +127,10 @@ impl Memory {
     }
 
     /// Applies `maxmemory`, its policy and `maxmemory-clients`. Called at the start, and after changes of the settings.
-    /// If the policy evicts, a limit below the current use takes effect in steps: see `lower_limit`.
+    /// If the policy evicts, a limit below the current use takes effect in steps: see `lower_limit_one_step`.
     pub fn apply_settings(&self, store: &Store, settings: &Settings) {
         self.client_bytes_max.store(settings.client_buffers_bytes_max(), Relaxed);
-        self.set_budget(settings);
+        self.set_in_flight_budget(settings);
         {
             let mut limit = self.limit.lock();
             limit.set_maxmemory(settings.maxmemory_bytes);
@@ -210,8 +210,9 @@ impl Memory {
     }
 
     /// Returns a size-limited writer for a command's reply. `is_repeatable`: the command is a read outside a
-    /// transaction or script, so the client can send it again. Any other reply may take up to `REPLY_SURPLUS_BYTES`
-    /// even in a nearly full container, because it may hold the last copy of data that the command has removed.
+    /// transaction or script, so the client can send it again. Any other reply may take up to
+    /// `REPLY_BYTES_BEYOND_DATASET_MAX` even in a nearly full container, because it may hold the last copy of data that
+    /// the command has removed.
     #[inline]
     pub fn reply_writer<'a>(
         &'a self,
@@ -219,13 +220,14 @@ impl Memory {
         version: RespVersion,
         is_repeatable: bool,
     ) -> ReplyWriter<'a> {
-        let allowed = if is_repeatable { budget::SMALL_BUFFER_BYTES_MAX } else { budget::REPLY_SURPLUS_BYTES };
+        let allowed =
+            if is_repeatable { budget::SMALL_BUFFER_BYTES_MAX } else { budget::REPLY_BYTES_BEYOND_DATASET_MAX };
         ReplyWriter::new(out, version).with_len_limit(allowed, Some(self))
     }
 
     /// Whether the running batch has taken the node beyond its memory limit by allocating too much. Too much is more
     /// than `bytes`, or more than twice `buffer_len_max`. Up to `MEDIUM_REQUEST_BYTES_MAX` is always allowed.
-    pub(crate) fn is_exceeded_by_batch(&self, bytes: u64) -> bool {
+    pub(crate) fn has_batch_overrun_limit(&self, bytes: u64) -> bool {
         let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished_growth_bytes());
         limit_bytes != 0
             && grown > budget::MEDIUM_REQUEST_BYTES_MAX as u64
@@ -249,7 +251,7 @@ impl Memory {
         }
         self.note_written(self.key_bytes().saturating_sub(self.limit_bytes.load(Relaxed)));
         for count in (1_u64..).take_while(|_| !self.has_room()) {
-            if count.is_multiple_of(LONG_EVICTION_KEYS) {
+            if count.is_multiple_of(EVICTIONS_PER_PROGRESS_REPORT) {
                 self.eviction_progress.fetch_add(1, Relaxed);
                 self.raise_limit_to_defer_eviction();
             }
@@ -334,7 +336,7 @@ impl Memory {
         let mut limit = self.limit.lock();
         limit.tick_rebalance_bonus(held.dataset_bytes() + 2 * pressure::eviction_margin_bytes(held.dataset_bytes()));
         limit.record_resident(held.dataset_bytes() + gap_bytes);
-        // Only raise the effective limit here. `lower_limit` lowers it, in small steps.
+        // Only raise the effective limit here. `lower_limit_one_step` lowers it, in small steps.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
 
@@ -388,7 +390,7 @@ impl Memory {
     /// Lowers the effective limit by one step towards its target, unless compression may still make room. If it returns
     /// `true`, the caller must evict down to the new limit and call again. Always returns `false` on a node that holds
     /// replicas, where `relieve_pressure` does the evicting.
-    pub fn lower_limit(&self) -> bool {
+    pub fn lower_limit_one_step(&self) -> bool {
         let mut limit = self.limit.lock();
         let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
         if now <= wanted || limit.is_capped_by_container() {
@@ -465,13 +467,13 @@ mod tests {
         memory.compaction.may_free_memory.store(true, Relaxed);
         let ticks_until_eviction = || {
             memory.limit_bytes.store(100 << 20, Relaxed);
-            (0..1000).find(|_| memory.lower_limit())
+            (0..1000).find(|_| memory.lower_limit_one_step())
         };
         memory.apply_settings(&node.store, &settings);
         assert_eq!(ticks_until_eviction(), Some(LOWERED_MAXMEMORY_GRACE_TICKS));
 
         memory.apply_settings(&node.store, &settings);
-        assert!(!memory.lower_limit(), "the limit is reached");
+        assert!(!memory.lower_limit_one_step(), "the limit is reached");
         assert_eq!(ticks_until_eviction(), Some(COMPRESSION_GRACE_TICKS));
     }
 }

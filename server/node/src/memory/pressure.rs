@@ -213,7 +213,7 @@ impl Memory {
     }
 
     /// Records whether a replica is out of memory, and this node can evict none of that replica's keys.
-    pub fn set_has_full_replica(&self, has_one: bool) {
+    pub fn set_has_replica_out_of_memory(&self, has_one: bool) {
         self.pressure.has_replica_out_of_memory.store(has_one, Relaxed);
     }
 }

@@ -186,7 +186,7 @@ fn newest_dropped_tombstone_key(kind: Kind) -> ItemKey {
 
 /// Builds the entry for a cluster version. The number also serves as its timestamp, so the highest version wins, and
 /// all nodes build identical entries.
-pub(super) fn version_entry(number: u16) -> Change {
+pub(super) fn cluster_version_entry(number: u16) -> Change {
     let version = Version { time: number.into(), node: NodeId(0) };
     Change { item: (Kind::Version, String::new()), value: Some(number.to_string()), version }
 }
@@ -290,11 +290,11 @@ impl Catalog {
                 return Vec::new();
             }
             self.fill_from_own_settings();
-            return self.merge(vec![version_entry(self.versions.1)]);
+            return self.merge(vec![cluster_version_entry(self.versions.1)]);
         };
         // If the saved catalog names no cluster version, the cluster has the first one. A restart must not make it jump
         // to this program's newest version.
-        let mut items = self.merge(vec![version_entry(super::version::FIRST_VERSION)]);
+        let mut items = self.merge(vec![cluster_version_entry(super::version::FIRST_VERSION)]);
         items.extend(self.merge(changes));
         if self.is_initialized() {
             items.extend(
@@ -746,7 +746,7 @@ mod tests {
     fn returning_node_brings_its_cluster_version_only_up_to_a_limit() {
         for (version_max, brought) in [(1, None), (2, Some(2))] {
             let mut returning = Member::new(2, &[]);
-            let changes = vec![version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
+            let changes = vec![cluster_version_entry(2), returning.0.set(user("u"), Some("on".to_owned()), 200)];
             returning.0.stash_saved_catalog(SavedCatalog { cluster: ClusterId(1), changes, edited: Vec::new() });
             returning.merge_from(&Member::founder(&[]));
             let changes = returning.0.take_saved_changes(version_max);

@@ -56,7 +56,7 @@ impl ControlRequests {
     }
 
     /// Requests that the other members kill their scripts, or their functions, that run for too long.
-    pub fn request_kill(&self, kind: Kind) {
+    pub fn request_script_kill(&self, kind: Kind) {
         let mut kills = self.kills.lock();
         if !kills.contains(&kind) {
             kills.push(kind);
@@ -65,7 +65,7 @@ impl ControlRequests {
     }
 
     /// Waits for SCRIPT KILL or FUNCTION KILL requests, and takes them. Only one task may wait.
-    pub async fn wait_for_kill_requests(&self) -> Vec<Kind> {
+    pub async fn wait_for_script_kill_requests(&self) -> Vec<Kind> {
         self.has_kills.notified().await;
         std::mem::take(&mut self.kills.lock())
     }

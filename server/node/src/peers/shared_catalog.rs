@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
-    catalog::{Catalog, Change, ConfiguredHashes, ItemKey, Kind, SavedCatalog, split_into_messages, version_entry},
+    catalog::{
+        Catalog, Change, ConfiguredHashes, ItemKey, Kind, SavedCatalog, cluster_version_entry, split_into_messages,
+    },
     version::{self, UpgradeTimer},
 };
 
@@ -282,9 +284,9 @@ impl SharedCatalog {
             tracing::info!(
                 "all members speak cluster version {version}, so it applies from now on; no node can go back"
             );
-            let items = state.catalog.merge(vec![version_entry(version)]);
+            let items = state.catalog.merge(vec![cluster_version_entry(version)]);
             self.apply(state, items, cell);
-            self.queue_for_broadcast(state, vec![version_entry(version)]);
+            self.queue_for_broadcast(state, vec![cluster_version_entry(version)]);
         }
     }
 

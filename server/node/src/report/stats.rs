@@ -55,7 +55,7 @@ pub struct CommandCounters {
 #[derive(Debug)]
 pub struct WorkerStats {
     /// The counters of the commands, by index in the command table. The counters of subcommands follow them: see
-    /// `table::subcommand_counter`.
+    /// `table::subcommand_counter_index`.
     pub commands: Box<[CommandCounters]>,
     /// Executed commands.
     pub executed: Counter,

@@ -35,7 +35,7 @@ impl Session {
     /// A temporary session with the permissions of a logged-in client. Used while a long script holds up the task that
     /// has the client's own session.
     #[must_use]
-    pub fn secondary_for_client(client: Arc<Client>, users: &Users) -> Self {
+    pub fn stand_in_for_client(client: Arc<Client>, users: &Users) -> Self {
         let name = client.facts.lock().user.clone();
         let mut session = Self::new(client, Caller::Client(PortKind::Main));
         session.log_in(&find_user_or_disabled(users, name.as_deref().unwrap_or(users.default_user().name())), users);

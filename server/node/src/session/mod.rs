@@ -62,7 +62,7 @@ pub struct Session {
     /// The state of the client's remote requests.
     pub remote: RemoteState,
     /// The state of reads that wait for other clients to load their keys from the origin.
-    pub read_wait: ReadWait,
+    pub read_wait: OriginLoadWait,
     /// Rate-limits `Node::record_cluster_incompatibility`, so that it records each command of this client at most once
     /// a second. Holds the second of the latest call (boot clock), and the hashes of the commands recorded in it.
     pub(crate) obstacles: (u64, Vec<u64>),
@@ -134,7 +134,7 @@ pub struct RemoteState {
 /// The state of a wait for other clients to load missing keys from the origin. All keys of an MGET, or all reads at the
 /// end of a pipeline, share one such wait.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ReadWait {
+pub struct OriginLoadWait {
     /// When the first read began to wait (Unix time in ms).
     pub since_ms: Option<u64>,
     /// Whether reads must no longer wait for other clients' loads, because this client has to load a key itself, or has
@@ -230,7 +230,7 @@ impl Session {
             modes: ConnectionModes::default(),
             pushes: PushState::default(),
             remote: RemoteState::default(),
-            read_wait: ReadWait::default(),
+            read_wait: OriginLoadWait::default(),
             obstacles: Default::default(),
             is_plain: is_authenticated,
         }

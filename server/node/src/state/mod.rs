@@ -26,15 +26,15 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::named_subcommand,
+    keys::subcommand_or_own_spec,
 };
 use rondache_script::Scripts;
 use rondache_store::{
     Store,
     keyspace::{CommandContext, Keyspace, invalidation::PrefixInvalidation},
-    types::hashing::{self, HashKeys},
+    types::hashing::{self, HashSeeds},
 };
-use rondache_system::{clock, secret::secret_u64};
+use rondache_system::{clock, secret::secure_random_u64};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -132,11 +132,14 @@ impl Node {
         let hub = hub::PushHub::new(&settings, memory.clone());
         // Fails harmlessly if another node in this process has already set the hash keys. They must not change while
         // its collections exist.
-        let _ = hashing::init_hash_keys(HashKeys { fast: secret_u64(), strong: [secret_u64(), secret_u64()] });
+        let _ = hashing::init_hash_seeds(HashSeeds {
+            fast: secure_random_u64(),
+            strong: [secure_random_u64(), secure_random_u64()],
+        });
         let started_ms = clock::unix_ms();
         let records = AccessRecords::new(&settings);
         let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_ms, &settings.load());
-        let store = Store::new(secret_u64());
+        let store = Store::new(secure_random_u64());
         let whole = settings.load().cluster.whole_databases;
         if store.database(0) != whole.database(0) {
             store.reseed(store.seed(), whole);
@@ -191,7 +194,7 @@ impl Node {
     #[inline]
     pub fn check_transaction_memory(&self, ks: &Keyspace<'_>, flags: Flags) -> CommandResult {
         let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_effect_bytes() > TRANSACTION_BYTES_MAX
-            || flags.contains(Flags::DENYOOM) && self.memory.is_exceeded_by_batch(TRANSACTION_BYTES_MAX as u64);
+            || flags.contains(Flags::DENYOOM) && self.memory.has_batch_overrun_limit(TRANSACTION_BYTES_MAX as u64);
         if is_exceeded { Err(TRANSACTION_TOO_LARGE) } else { Ok(()) }
     }
 
@@ -247,7 +250,7 @@ impl Node {
             // End the client's MONITOR now. Otherwise it would get the line for its own RESET after RESET's reply.
             self.hub.monitors.remove(&session.client);
         }
-        let flags = named_subcommand(spec, args).flags;
+        let flags = subcommand_or_own_spec(spec, args).flags;
         if !self.hub.has_monitors() || flags.intersects(Flags::SKIP_MONITOR | Flags::ADMIN) {
             return;
         }

@@ -125,7 +125,7 @@ impl UnackedWrite {
             let (replicas, is_held, is_handed_off) = node.store.with_slot_control(written.slot, |control| {
                 let is_held = control.owns_and_contains_write(written.at);
                 let replicas = if is_held { control.required_ack_positions() } else { Vec::new() };
-                (replicas, is_held, control.has_handed_off(written.at))
+                (replicas, is_held, control.was_write_handed_off(written.at))
             });
             if !is_held && !is_handed_off {
                 self.is_lost = true;

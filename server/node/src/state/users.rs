@@ -42,7 +42,7 @@ impl Node {
         session: &mut Session,
         change: impl FnOnce(&mut Users, &Settings) -> Result<T, UsersError>,
     ) -> Result<T, CommandError> {
-        self.check_catalog_change()?;
+        self.check_may_change_catalog()?;
         let (before, changed) = self.settings.update(|settings| {
             let before = settings.users.clone();
             let mut users = Users::clone(&before);
@@ -56,7 +56,7 @@ impl Node {
     }
 
     /// Checks that the catalog may be changed. Under `partition-policy majority` that needs a quorum.
-    pub fn check_catalog_change(&self) -> Result<(), CommandError> {
+    pub fn check_may_change_catalog(&self) -> Result<(), CommandError> {
         if self.cluster.may_write() { Ok(()) } else { Err(NO_QUORUM) }
     }
 

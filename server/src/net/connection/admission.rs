@@ -97,7 +97,7 @@ impl Connection {
     /// Discards the received bytes of a refused request. At the request's end, writes the error, and makes an open
     /// transaction fail.
     #[cold]
-    pub(super) fn discard_refused(&mut self, out: &mut Vec<u8>) -> BatchEnd {
+    pub(super) fn discard_refused_request(&mut self, out: &mut Vec<u8>) -> BatchEnd {
         match self.parser.next(&self.pending, 0, &mut Vec::new()) {
             Ok(ParseStep::Incomplete) => self.parser.discard_parsed_part(&mut self.pending),
             Ok(ParseStep::Request { end, .. } | ParseStep::Inline { end, .. }) => {

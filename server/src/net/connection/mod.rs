@@ -223,7 +223,7 @@ impl Connection {
             out = Vec::with_capacity(READ_BUF_LEN);
         }
         self.update_buffer_stats();
-        self.node.memory.count_reply_buffer(out.capacity());
+        self.node.memory.note_reply_buffer_size(out.capacity());
         (worker.out, worker.read_buf) = (out, read_buf);
         turn
     }
@@ -261,7 +261,7 @@ impl Connection {
         }
         match turn {
             Poll::Pending if !self.unsent.is_empty() => Poll::Ready(BatchEnd::Drained),
-            // Push messages are left in the mailbox. Return `Ready`, so that the caller polls again at once.
+            // The mailbox still has push messages. Return `Ready`, so that the caller polls again at once.
             Poll::Pending if self.session.client.mailbox.has_pending() => Poll::Ready(BatchEnd::Drained),
             // No need to register again: the mailbox keeps this task's waker until it wakes the task.
             Poll::Pending if self.session.client.mailbox.has_waker() => Poll::Pending,
@@ -337,7 +337,7 @@ impl Connection {
 
     fn execute_pending(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> BatchEnd {
         if self.refusal.is_some() {
-            return self.discard_refused(out);
+            return self.discard_refused_request(out);
         }
         self.update_buffer_stats();
         let mut pending = std::mem::take(&mut self.pending);
@@ -476,14 +476,14 @@ impl Connection {
             return false;
         }
         let long = worker.runner.long.as_ref().map_or(0, |long| long.total_bytes());
-        client.mailbox.set_unsent(self.unsent.len() + len + long);
+        client.mailbox.set_unsent_bytes(self.unsent.len() + len + long);
         client.mailbox.close_if_over_limit(client.output_limit(limits))
     }
 
     /// Updates the sizes of the buffers for CLIENT LIST and the limits.
     #[inline]
     fn update_buffer_stats(&mut self) {
-        self.session.client.mailbox.set_unsent(self.unsent.len());
+        self.session.client.mailbox.set_unsent_bytes(self.unsent.len());
         // No need to check `long_arg` and `incoming`: while either is set, the start of its request is in `pending`.
         if self.counted_bytes > 0
             || self.pending.capacity() > 0
@@ -521,7 +521,7 @@ impl Connection {
     fn set_charged_buffer_bytes(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.counted_bytes, bytes);
         if bytes != before {
-            self.node.memory.count_client_buffers(before, bytes);
+            self.node.memory.note_client_buffers_resized(before, bytes);
         }
         if bytes > before && self.node.memory.clients_exceed_limit() {
             housekeeping::enforce_client_memory_limit(&self.node, Some(&self.session.client));

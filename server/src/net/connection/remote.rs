@@ -155,7 +155,7 @@ impl Connection {
         let is_sent = with_worker(|worker| {
             let mut out = Vec::new();
             worker.links.batch_mut(key).into_iter().for_each(|remote| {
-                remote.take_ready(&mut out);
+                remote.take_ready_replies(&mut out);
                 self.remote_charge.set(remote.memory_usage() + out.capacity());
             });
             !self.close_if_over_output_limit(worker, out.len()) && self.send(worker, &out)
@@ -202,7 +202,7 @@ impl Connection {
         }
         let are_replies_in_order = remote.are_replies_in_order();
         if !are_replies_in_order {
-            remote.assemble(&mut out);
+            remote.assemble_replies(&mut out);
         }
         let mut replies = if are_replies_in_order { remote.replies.as_slice() } else { &out };
         if self.session.client.mailbox.is_killed() {

@@ -32,7 +32,7 @@ impl Connection {
             }
             match self.unsent.send(&self.transport) {
                 Ok(len) => {
-                    self.session.client.mailbox.set_unsent(self.unsent.len());
+                    self.session.client.mailbox.set_unsent_bytes(self.unsent.len());
                     self.session.client.active_ms.store(clock::unix_ms(), Relaxed);
                     with_worker(|worker| self.count_sent(worker, len));
                 }

@@ -5,8 +5,8 @@
 //! items                     ▲ peer 2       ▲  ▲ peer 1 (two in one frame)
 //! ```
 //! Requests that ran on this node leave their replies in one buffer, `local`. Each remote request ([`RemoteRequest`])
-//! knows at which position of that buffer its own reply belongs. When every item has a reply, [`RemoteBatch::assemble`]
-//! merges them in the order of the requests.
+//! knows at which position of that buffer its own reply belongs. When every item has a reply,
+//! [`RemoteBatch::assemble_replies`] merges them in the order of the requests.
 //!
 //! A plain batch needs nothing more. Every other [`Kind`] has a module with its state and logic.
 
@@ -268,7 +268,7 @@ impl RemoteBatch {
     }
 
     /// Handles `Status::Pending`: the owner cannot complete the request yet. Sets the pause before it is sent again.
-    pub(crate) fn mark_pending(&mut self, index: usize, now: Instant) {
+    pub(crate) fn requeue_pending_request(&mut self, index: usize, now: Instant) {
         self.set_request_state(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.request_options.reader != 0);
         self.waiting_reads_mut().into_iter().for_each(|reads| reads.has_waited |= is_read);
@@ -481,7 +481,7 @@ pub(crate) struct NewRequest {
 impl RemoteBatch {
     /// Fails the writes whose slots have too few replicas, and all other waiting writes to those slots. Returns whether
     /// reads were queued behind them, and can run now.
-    pub(crate) fn fail_lacking_replicas(&mut self) -> bool {
+    pub(crate) fn fail_writes_lacking_replicas(&mut self) -> bool {
         let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_replicas;
         let slots: Vec<u16> = self.items.iter().filter(lacking).map(|item| item.slot).collect();
         let mut is_freed = false;
@@ -570,13 +570,13 @@ impl RemoteBatch {
             }
             item.state = State::Failed(write.failure());
         }
-        self.retry_lost(lost);
-        self.reject_unconfirmed_local(unconfirmed);
+        self.retry_requests_of_moved_slots(lost);
+        self.fail_unconfirmed_local_writes(unconfirmed);
     }
 
     /// Retries the requests at the indexes `lost`, which ran here but whose slots moved before the replicas confirmed
     /// them. Later reads of the same slots are repeated, too.
-    fn retry_lost(&mut self, mut lost: Vec<usize>) {
+    fn retry_requests_of_moved_slots(&mut self, mut lost: Vec<usize>) {
         lost.sort_unstable();
         for index in &lost {
             let slot = self.items[*index].slot;
@@ -594,7 +594,7 @@ impl RemoteBatch {
 
     /// Replaces the replies of unconfirmed writes in `local` with errors. These writes have no write id, so they cannot
     /// safely be retried at another owner.
-    fn reject_unconfirmed_local(&mut self, unconfirmed: &[UnackedWrite]) {
+    fn fail_unconfirmed_local_writes(&mut self, unconfirmed: &[UnackedWrite]) {
         let local = unconfirmed.iter().filter(|write| write.nth.is_none() && !write.reply.is_empty());
         let mut ranges: Vec<_> = local.map(|write| (write.reply.clone(), write.failure())).collect();
         ranges.sort_unstable_by_key(|(range, _)| range.start);
@@ -620,7 +620,7 @@ pub(crate) fn write_failure(failure: ForwardFailure, is_resp3: bool, out: &mut V
 
 impl RemoteBatch {
     /// Appends all replies to `out`, in the order of the requests.
-    pub(crate) fn assemble(&self, out: &mut Vec<u8>) {
+    pub(crate) fn assemble_replies(&self, out: &mut Vec<u8>) {
         if let (Some(units), Some(first)) = (self.cross_slot_transaction(), self.items.first()) {
             let (before, behind) = self.local.split_at(first.at.min(self.local.len()));
             out.extend_from_slice(before);
@@ -648,7 +648,7 @@ impl RemoteBatch {
     }
 
     /// Moves the replies of the first `ready_prefix_len` requests to `out`, and removes these requests.
-    pub(crate) fn take_ready(&mut self, out: &mut Vec<u8>) {
+    pub(crate) fn take_ready_replies(&mut self, out: &mut Vec<u8>) {
         let len = self.ready_prefix_len();
         let copied = self.write_leading_replies(len, out);
         self.local.drain(..copied);
@@ -691,7 +691,7 @@ impl RemoteBatch {
         copied
     }
 
-    /// Whether [`RemoteBatch::replies`] already equals what [`RemoteBatch::assemble`] would write.
+    /// Whether [`RemoteBatch::replies`] already equals what [`RemoteBatch::assemble_replies`] would write.
     pub(crate) fn are_replies_in_order(&self) -> bool {
         let mut end = 0;
         self.local.is_empty()

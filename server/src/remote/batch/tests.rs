@@ -63,7 +63,7 @@ fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
             (1, None)
         );
         let mut out = Vec::new();
-        remote.assemble(&mut out);
+        remote.assemble_replies(&mut out);
         assert_eq!(out, b":10\r\n");
     }
 }
@@ -73,7 +73,7 @@ fn count_of_a_node_that_names_no_slots_is_taken_as_it_is() {
     let ((mut remote, routing), mut out) = (dbsize_in_progress(), Vec::new());
     resolve_with_reply(&mut remote, 1, b":3\r\n");
     assert_eq!(remote.next_all_slots_round(&routing), None);
-    remote.assemble(&mut out);
+    remote.assemble_replies(&mut out);
     assert_eq!(out, b":10\r\n");
 }
 
@@ -85,10 +85,10 @@ fn writes_without_enough_replicas_fail_and_later_reads_run() {
     remote.push(new_request(0), None, |_| {});
     remote.push(read, None, |_| {});
     remote.push(NewRequest { slot: 2, ..read }, None, |_| {});
-    assert!(remote.fail_lacking_replicas());
+    assert!(remote.fail_writes_lacking_replicas());
     let refused = Err(ForwardFailure::TooFewReplicas);
     assert_eq!((remote.reply(0), remote.reply(1), remote.unresolved), (refused, refused, 2));
-    assert!(!remote.fail_lacking_replicas());
+    assert!(!remote.fail_writes_lacking_replicas());
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn replies_are_written_in_the_order_of_the_requests() {
     resolve_with_reply(&mut remote, 0, b"1");
     resolve_with_reply(&mut remote, 1, b"2");
     let mut out = Vec::new();
-    remote.assemble(&mut out);
+    remote.assemble_replies(&mut out);
     assert_eq!((out.as_slice(), remote.unresolved, remote.are_replies_in_order()), (&b"aa12bb3"[..], 0, false));
 }
 
@@ -162,7 +162,7 @@ fn merged_reply(merge: Merge, is_write: bool, parts: &[PartResult<'_>]) -> Strin
         }
     }
     let mut out = Vec::new();
-    remote.assemble(&mut out);
+    remote.assemble_replies(&mut out);
     String::from_utf8(out).unwrap()
 }
 
@@ -261,7 +261,7 @@ fn lost_write_without_an_id_has_an_unknown_outcome() {
         unconfirmed_write(Some(0), 0..0, true),
     ]);
     let mut out = Vec::new();
-    remote.assemble(&mut out);
+    remote.assemble_replies(&mut out);
     let (unconfirmed, unknown) = (ForwardFailure::Unconfirmed, ForwardFailure::OutcomeUnknown);
     assert_eq!(String::from_utf8(out).unwrap(), format!("-{unconfirmed}\r\n-{unknown}\r\n-{unknown}\r\n"));
 }

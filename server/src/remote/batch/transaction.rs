@@ -384,7 +384,7 @@ mod tests {
 
     fn assembled_reply(remote: &RemoteBatch) -> String {
         let mut out = Vec::new();
-        remote.assemble(&mut out);
+        remote.assemble_replies(&mut out);
         String::from_utf8(out).unwrap().replace("\r\n", " ")
     }
 

@@ -198,7 +198,7 @@ impl Links {
     pub(crate) fn count_memory(&mut self, memory: &Memory) {
         let bytes = self.links.iter().map(|link| link.out.capacity()).sum::<usize>().saturating_sub(QUEUE_BYTES_KEPT);
         if bytes != self.counted_bytes {
-            memory.count_in_flight(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
+            memory.note_in_flight_buffer_resized(std::mem::replace(&mut self.counted_bytes, bytes), bytes);
         }
     }
 
@@ -328,7 +328,7 @@ impl RemoteBatchKey {
     }
 
     /// The batch of a frame, and the frame's number within it.
-    fn of_frame(id: u64) -> (Self, u16) {
+    fn from_frame_id(id: u64) -> (Self, u16) {
         let index = (id & ((1 << BATCH_INDEX_BITS) - 1)) as u32;
         (
             Self { index, generation: (id >> (BATCH_INDEX_BITS + FRAME_NUMBER_BITS)) as u32 },
@@ -685,7 +685,7 @@ impl Links {
         let counts = self.next_write_number..self.next_write_number + len as u64;
         self.next_write_number = counts.end;
         match self.batch_cells[key.index as usize].write_number_min {
-            Some(_) => WriteId::number_with_window(counts, self.settled_write_number),
+            Some(_) => WriteId::number_with_retry_window(counts, self.settled_write_number),
             None => counts.start,
         }
     }
@@ -790,7 +790,7 @@ fn assign_replies(
                     remote.end_read_wait();
                 }
             }
-            Status::Pending => remote.mark_pending(index, now),
+            Status::Pending => remote.requeue_pending_request(index, now),
             Status::Unknown => remote.set_request_state(index, State::Failed(ForwardFailure::OutcomeUnknown)),
             Status::Unconfirmed => remote.set_request_state(index, State::Failed(ForwardFailure::Unconfirmed)),
             Status::Lost => {
@@ -836,7 +836,7 @@ impl Links {
         if !link.merged_reads.is_empty() {
             self.reply_to_merged_reads(peer, reply.id, Some(&reply));
         }
-        let (key, frame) = RemoteBatchKey::of_frame(reply.id);
+        let (key, frame) = RemoteBatchKey::from_frame_id(reply.id);
         // Ignore the reply if its batch has ended, because the client has left or the deadline has passed.
         let Some(remote) = self.batch_mut(key) else { return Ok(()) };
         let Some(answered) = assign_replies(remote, &reply, peer, frame, now)? else { return Ok(()) };
@@ -869,7 +869,7 @@ impl Links {
     /// The payload is invalid.
     pub(crate) fn on_write_positions_frame(&mut self, payload: &[u8]) -> Result<(), BadReply> {
         let (id, written) = forward::decode_written(payload)?;
-        if let Some(remote) = self.batch_mut(RemoteBatchKey::of_frame(id).0) {
+        if let Some(remote) = self.batch_mut(RemoteBatchKey::from_frame_id(id).0) {
             remote.written.extend(written.map(|(slot, at)| WrittenSlot { slot, at }));
         }
         Ok(())
@@ -881,7 +881,7 @@ impl Links {
     /// The payload is invalid.
     pub(crate) fn on_rewritten_request_frame(&mut self, peer: PeerIndex, payload: &[u8]) -> Result<(), BadReply> {
         let (id, request) = forward::decode_rewritten(payload)?;
-        let (key, frame) = RemoteBatchKey::of_frame(id);
+        let (key, frame) = RemoteBatchKey::from_frame_id(id);
         if let Some(remote) = self.batch_mut(key).filter(|remote| remote.is_blocked_at_peer(peer, frame)) {
             remote.replace_request_bytes(request);
         }
@@ -894,7 +894,8 @@ impl Links {
     /// The payload is invalid.
     pub(crate) fn on_queue_position_frame(&mut self, payload: &[u8]) -> Result<(), BadReply> {
         let (id, turn) = forward::decode_turn(payload)?;
-        if let Some(RemoteBatch { kind: Kind::Blocking(blocking), .. }) = self.batch_mut(RemoteBatchKey::of_frame(id).0)
+        if let Some(RemoteBatch { kind: Kind::Blocking(blocking), .. }) =
+            self.batch_mut(RemoteBatchKey::from_frame_id(id).0)
         {
             blocking.turn = turn;
         }
@@ -916,7 +917,7 @@ impl Links {
         link.queued = written;
         for (id, end) in lost {
             self.reply_to_merged_reads(peer, id, None);
-            let (key, frame) = RemoteBatchKey::of_frame(id);
+            let (key, frame) = RemoteBatchKey::from_frame_id(id);
             if let Some(remote) = self.batch_mut(key) {
                 remote.requeue_lost_frame(frame, end <= written);
                 remote.schedule.retry_at = None;
@@ -936,7 +937,7 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(160);
 
 /// How often the timer task checks the deadlines while requests wait.
-const TICK_BUSY: Duration = Duration::from_millis(10);
+const TICK_WITH_WAITING_REQUESTS: Duration = Duration::from_millis(10);
 /// How often the timer task runs while no request waits.
 pub(super) const TICK_IDLE: Duration = Duration::from_millis(50);
 
@@ -1027,7 +1028,7 @@ impl Links {
         self.links.iter_mut().filter(|link| link.out.is_empty()).for_each(|link| link.out.shrink_to(kept_bytes));
         self.settled_write_number =
             self.batch_cells.iter().filter_map(|place| place.write_number_min).min().unwrap_or(self.next_write_number);
-        self.next_tick = now + if self.waiting_batch_count() > 0 { TICK_BUSY } else { TICK_IDLE };
+        self.next_tick = now + if self.waiting_batch_count() > 0 { TICK_WITH_WAITING_REQUESTS } else { TICK_IDLE };
         for remote in self.batch_cells.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
             let is_late = routing.should_stop_waiting(remote.schedule.deadline, now);
             match remote.schedule.retry_at {

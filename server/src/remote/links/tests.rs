@@ -382,7 +382,7 @@ fn equal_reads_in_the_queue_share_one_reply_also_if_their_leader_is_gone() {
     links.remove(first);
     assert_eq!(reply_to_all_queued(&mut links, Status::Done, b"+v\r\n"), "r;");
     let mut out = Vec::new();
-    links.batch_mut(second).unwrap().assemble(&mut out);
+    links.batch_mut(second).unwrap().assemble_replies(&mut out);
     assert_eq!(out, b"+v\r\n".repeat(3));
 }
 

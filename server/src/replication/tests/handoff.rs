@@ -136,7 +136,7 @@ fn failover_continues_from_the_replicas_position() {
         .storage
         .execute_order(slot(), Order::Own { epoch: 2, start: EpochStartData::Continued, replicas: vec![behind] });
     world.0[2].storage.execute_order(slot(), Order::Follow { epoch: 2, owner: Some(taker), is_replica: true });
-    world.0[1].replication.close_peer(&dead);
+    world.0[1].replication.close_streams_of_peer(&dead);
     assert_eq!(world.0[1].run(&format!("INCR {SLOT_KEY}")), ":7|");
     world.deliver_frames_and_acks(1, 2);
     assert_eq!(world.0[1].drain_events(), [(slot(), Event::Lost { epoch: 2, to: behind })]);

@@ -101,7 +101,7 @@ async fn run_for_seconds(world: &World, count: u8) {
 /// The first node believes that the second is dead. The second does not notice that.
 async fn declare_replica_dead_at_owner(world: &World) {
     let replica = world.id(1);
-    world.0[0].replication.close_peer(&replica);
+    world.0[0].replication.close_streams_of_peer(&replica);
     sleep(Duration::from_secs(1)).await;
 }
 

@@ -120,7 +120,7 @@ impl TestNode {
 
     fn drain_events(&mut self) -> Vec<(u16, Event)> {
         self.replication.tick();
-        self.replication.forget_lost_replicas(rondache_protocol::slot::SLOTS);
+        self.replication.check_for_lost_replicas(rondache_protocol::slot::SLOTS);
         std::iter::from_fn(|| self.outlets.events.try_recv().ok()).collect()
     }
 
@@ -224,7 +224,7 @@ impl World {
                 let applier = self.0[to].appliers.get(&(owner, stream.stream));
                 applier.into_iter().for_each(|applier| applier.append_earlier_refusals(&mut first));
                 put_ack(&mut first, &Ack::Applied { position: applier.map_or(0, Applier::applied_position) });
-                self.0[from].replication.on_first_acks(&stream, &first).expect("answers");
+                self.0[from].replication.resume_stream_from_acks(&stream, &first).expect("answers");
             }
         }
     }

@@ -22,7 +22,7 @@ fn split_brain_world(common: &[&str]) -> World {
     common.iter().for_each(|line| drop(world.0[0].run(line)));
     world.deliver_all_frames();
     let winner = world.id(1);
-    world.0[0].replication.close_peer(&winner);
+    world.0[0].replication.close_streams_of_peer(&winner);
     world.0[1]
         .storage
         .execute_order(slot(), Order::Own { epoch: 2, start: EpochStartData::Failover, replicas: Vec::new() });

@@ -35,7 +35,7 @@ fn replies_without_replica_acks(lines: &[&str]) -> String {
     let unacked = std::mem::take(&mut remote.unacked);
     remote.retry_or_fail_unconfirmed_writes(&unacked);
     let mut replies = Vec::new();
-    remote.assemble(&mut replies);
+    remote.assemble_replies(&mut replies);
     world.deliver_all_frames();
     assert_eq!(world.0[1].position(slot), world.0[0].position(slot), "the replica accepts all effects afterwards");
     show_reply(&replies)

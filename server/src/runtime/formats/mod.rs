@@ -64,7 +64,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     member::saved_catalog,
-    snapshots::{HEADER_FIELD, files::LastRun},
+    snapshots::{HEADER_AUX_FIELD, files::LastRun},
 };
 use crate::replication::link::{KIND_ACKS, KIND_RECORDS};
 
@@ -114,8 +114,9 @@ fn add_message_examples<T: Serialize + DeserializeOwned>(
         let bytes = digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
         codec::decode::<T>(&bytes.collect::<Option<Vec<u8>>>()?).ok()
     };
-    for (value, variants) in
-        examples::covering_all_variants::<T>().iter().filter(|(_, variants)| !variants.contains("Control::Next"))
+    for (value, variants) in examples::examples_covering_all_variants::<T>()
+        .iter()
+        .filter(|(_, variants)| !variants.contains("Control::Next"))
     {
         for name in variants.iter().map(|variant| format!("{root} {variant}").trim_end().to_owned()) {
             let text = stored.get(&name).map(|text| read(text).as_ref().map_or("cannot be decoded".to_owned(), show));
@@ -131,7 +132,7 @@ fn add_json_file_examples<T: Serialize + DeserializeOwned>(
     stored: &ExamplesByFormat,
     extension: &str,
 ) {
-    for (value, variants) in examples::covering_all_variants::<T>() {
+    for (value, variants) in examples::examples_covering_all_variants::<T>() {
         for name in variants.iter().map(|variant| format!("file {extension} {variant}").trim_end().to_owned()) {
             let read =
                 |text: &String| serde_json::from_str::<T>(text).map_or_else(|no| no.to_string(), |_| text.clone());
@@ -182,13 +183,13 @@ fn add_replication_examples(lines: &mut ExamplesByFormat) {
     let head = EffectHead { slot: 6, at, db: 7, now_ms: 8, write: Some(write) };
     add_hex_example(lines, "record effect", |out| stream::put_effect_words(out, &head, &[b"DEL", b"k"]));
     let key = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms: Some(4), access: 5, key: b"k", payload: b"v" };
-    add_hex_example(lines, "record entry", |out| stream::put_entry(out, &key));
+    add_hex_example(lines, "record entry", |out| stream::put_key_record(out, &key));
     add_hex_example(lines, "record wrote", |out| stream::put_write_reply(out, 6, 7, &write));
     let rejoin = Some(PartialCopy { from: at, keys: vec![(3, 4)], row: b"r" });
     add_hex_example(lines, "record fill", |out| {
-        stream::put_fill_begin(out, &SlotCopyStart { slot: 5, at, history: EpochHistory(vec![at]), rejoin })
+        stream::put_slot_copy_start(out, &SlotCopyStart { slot: 5, at, history: EpochHistory(vec![at]), rejoin })
     });
-    add_hex_example(lines, "record fill end", |out| stream::put_fill_end(out, 3, at));
+    add_hex_example(lines, "record fill end", |out| stream::put_slot_copy_end(out, 3, at));
     add_hex_example(lines, "record lead", |out| stream::put_epoch_start(out, 3, 4, at));
     add_hex_example(lines, "record drop", |out| stream::put_drop_replica(out, 3, 4));
     add_hex_example(lines, "record digest", |out| stream::put_digest(out, 3, at, 4));
@@ -297,7 +298,7 @@ fn current_format_examples(stored: &ExamplesByFormat) -> ExamplesByFormat {
     add_json_file_examples::<saved_catalog::Content>(lines, stored, ".catalog");
     add_json_file_examples::<LastRun>(lines, stored, ".run");
     add_json_file_examples::<SnapshotHeader>(lines, stored, ".rdb");
-    lines.insert("file heads".to_owned(), format!("{} {HEADER_FIELD}", saved::header_line("{}")));
+    lines.insert("file heads".to_owned(), format!("{} {HEADER_AUX_FIELD}", saved::header_line("{}")));
     add_hex_example(lines, "frame kinds", |out| {
         out.extend([CONTROL_FRAME_KIND, QUESTION_FRAME_KIND, KIND_RECORDS, KIND_ACKS])
     });

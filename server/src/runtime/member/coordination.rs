@@ -124,7 +124,7 @@ impl Coordination {
             slots,
             shards: rondache_store::SHARDS as u16,
             replicas: settings.cluster.replicas,
-            policy: policy_of(&settings),
+            policy: partition_policy_of(&settings),
             ..Settings::default()
         };
         let coordinator = Coordinator::new(node.cluster.identity, settings, placer, fastrand::u64(..));
@@ -197,7 +197,7 @@ impl Coordination {
 
     /// Ends a batch of inputs: retries deferred orders, and publishes new routes. Returns the actions that the caller
     /// must carry out.
-    pub(crate) fn finish_batch(&mut self) -> Vec<Output> {
+    pub(crate) fn finish_input_batch(&mut self) -> Vec<Output> {
         self.storage.retry_deferred();
         self.storage.publish_routes();
         if self.coordinator.needs_flush() {
@@ -380,10 +380,10 @@ impl Coordination {
 
     fn apply_settings(&mut self) {
         let settings = self.node.settings.load();
-        let (replicas, policy) = (settings.cluster.replicas, policy_of(&settings));
+        let (replicas, policy) = (settings.cluster.replicas, partition_policy_of(&settings));
         self.with_coordinator(|coordinator, io| {
-            coordinator.set_replicas(io.now_ms, replicas);
-            coordinator.set_policy(policy);
+            coordinator.set_replicas_per_slot(io.now_ms, replicas);
+            coordinator.set_partition_policy(policy);
         });
         self.announce_placement_inputs();
     }
@@ -493,7 +493,7 @@ fn other_live_members<'a>(view: &'a View, node: &Node) -> impl Iterator<Item = I
     view.live().map(|member| member.info.identity).filter(move |identity| *identity != me)
 }
 
-fn policy_of(settings: &NodeSettings) -> PartitionPolicy {
+fn partition_policy_of(settings: &NodeSettings) -> PartitionPolicy {
     match settings.cluster.partition_policy {
         config::PartitionPolicy::Available => PartitionPolicy::Available,
         config::PartitionPolicy::Majority => PartitionPolicy::Majority,
@@ -514,7 +514,7 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
     }
     for peer in known.iter().filter(|peer| !peer.is_dead && !view.is_alive(&peer.identity)) {
         routing.put_peer(Peer { is_dead: true, ..*peer });
-        replication.close_peer(&peer.identity);
+        replication.close_streams_of_peer(&peer.identity);
     }
     // Wakes requests that wait for an owner's return or death.
     routing.notify_routes_changed();

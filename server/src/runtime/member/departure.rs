@@ -33,9 +33,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A count, and when it last changed.
 #[derive(Debug)]
-struct WatchedCount<T>(T, Instant);
+struct ChangeTimer<T>(T, Instant);
 
-impl<T: PartialEq> WatchedCount<T> {
+impl<T: PartialEq> ChangeTimer<T> {
     fn unchanged_for(&mut self, count: T) -> Duration {
         if self.0 != count {
             *self = Self(count, clock::instant());
@@ -50,10 +50,10 @@ pub(super) struct Departure {
     began: Instant,
     /// Two counts that stop changing when the handoffs are stuck: the slots that still need this node, and the bytes
     /// that members have copied to new replicas.
-    progress: WatchedCount<(usize, u64)>,
+    progress: ChangeTimer<(usize, u64)>,
     /// Two counts that stop changing once the load balancer sends no more clients: the accepted connections, and the
     /// failed `/readyz` checks (capped at `READYZ_FAILURE_THRESHOLD`).
-    visits: WatchedCount<(u64, u64)>,
+    visits: ChangeTimer<(u64, u64)>,
 }
 
 impl Coordination {
@@ -82,7 +82,7 @@ impl Coordination {
             );
         }
         self.departure =
-            Some(Departure { began, progress: WatchedCount((held, 0), began), visits: WatchedCount((0, 0), began) });
+            Some(Departure { began, progress: ChangeTimer((held, 0), began), visits: ChangeTimer((0, 0), began) });
         self.outputs.push(Output::Change(Box::new(|me| me.is_leaving = true)));
         if !stops_all {
             self.with_coordinator(|coordinator, io| coordinator.begin_leaving(io));

@@ -49,7 +49,7 @@ const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
 /// If loaded snapshots prove outdated, this node deletes the stale keys of each slot that it gets, because the previous
 /// owner may not have done so yet. It stops once it has got no further slot for this long.
-const OUTDATED_SLOT_WAIT: Duration = Duration::from_secs(10);
+const OUTDATED_KEY_CLEANUP_LINGER: Duration = Duration::from_secs(10);
 
 const REFUSED_SNAPSHOT_HINT: &str =
     "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
@@ -440,7 +440,7 @@ impl Coordination {
         if self.restart.phase == Phase::Vacant {
             *active = now;
         }
-        self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_SLOT_WAIT);
+        self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_KEY_CLEANUP_LINGER);
     }
 }
 

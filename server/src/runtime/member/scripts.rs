@@ -32,7 +32,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
     let mut ticks = node.activity.ticks(TICK);
     loop {
         tokio::select! {
-            kills = node.cluster.control.wait_for_kill_requests() => kills.into_iter().map(Control::Kill).for_each(tell_others),
+            kills = node.cluster.control.wait_for_script_kill_requests() => kills.into_iter().map(Control::Kill).for_each(tell_others),
             Some((from, message, _)) = messages.recv() => match message {
                 Control::Kill(kind) => node.scripts.busy.kill_on_cluster_message(kind),
                 _ => if busy_until.insert(from, Instant::now() + BUSY_NOTICE_TTL).is_none() {

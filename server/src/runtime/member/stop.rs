@@ -97,7 +97,7 @@ impl Coordination {
             Step::Draining => (self.replication.lag(clock::unix_ms()).bytes == 0, Some(Step::Parked)),
             Step::Parked => (have_parked && clock::since(began) >= LINGER_AFTER_PARKING, None),
         };
-        if self.stop.sent.is_none_or(|at| clock::since(at) >= RESEND_INTERVAL) && self.send_step(step) {
+        if self.stop.sent.is_none_or(|at| clock::since(at) >= RESEND_INTERVAL) && self.broadcast_stop_step(step) {
             self.stop.sent = Some(now);
         }
         // In the last step wait three timeouts: another node may spend one on each earlier step.
@@ -121,7 +121,7 @@ impl Coordination {
     }
 
     /// Broadcasts the message for `step`. Returns `false` if it cannot be built yet, because a shard is locked.
-    fn send_step(&mut self, step: Step) -> bool {
+    fn broadcast_stop_step(&mut self, step: Step) -> bool {
         match step {
             Step::Settling => {}
             Step::Ready | Step::Draining => self.broadcast(RestartMessage::Ready),

@@ -85,7 +85,7 @@ impl Coordination {
     }
 
     async fn execute_outputs(&mut self, net: &ClusterNet) {
-        for output in self.finish_batch() {
+        for output in self.finish_input_batch() {
             match output {
                 Output::Send(to, message) => _ = net.links.send_all(to, &message),
                 Output::Change(change) => net.update_own_info(change).await,

@@ -115,11 +115,11 @@ pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
 /// them before its port changed.
 fn snapshots_of_other_ports(settings: &Settings) -> Vec<PathBuf> {
     let is_new = node_file_path(settings, "run").is_some_and(|path| !disk::exists(&path));
-    if is_new { files_of_nodes(settings, "rdb") } else { Vec::new() }
+    if is_new { node_files_with_extension(settings, "rdb") } else { Vec::new() }
 }
 
 /// The files `rondache-PORT.extension` in `dir`.
-fn files_of_nodes(settings: &Settings, extension: &str) -> Vec<PathBuf> {
+fn node_files_with_extension(settings: &Settings, extension: &str) -> Vec<PathBuf> {
     let port = |path: &Path| path.file_stem()?.to_str()?.rsplit('-').next()?.parse().ok();
     let is_meant = |path: &PathBuf| {
         port(path).is_some_and(|port| path.ends_with(saved::file_name(port).with_extension(extension)))
@@ -130,7 +130,7 @@ fn files_of_nodes(settings: &Settings, extension: &str) -> Vec<PathBuf> {
 /// Renames the previous node's files to this node's port, if only one node has used `dir`. A node with seeds does not
 /// adopt the files of a standalone node, which is probably its seed and about to start.
 fn adopt_previous_nodes_files(settings: &Settings, own: &Path) -> io::Result<()> {
-    let [other] = &files_of_nodes(settings, "cluster")[..] else { return Ok(()) };
+    let [other] = &node_files_with_extension(settings, "cluster")[..] else { return Ok(()) };
     let was_alone = SavedCluster::read(other).ok().flatten().is_none_or(|saved| saved.members.is_empty());
     // Leave the files alone if their node has no `.run` file. Such a node does not lock `dir`, so it may still be
     // running.

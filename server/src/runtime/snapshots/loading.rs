@@ -34,7 +34,7 @@ use rondache_system::{
 };
 
 use super::{
-    HEADER_FIELD,
+    HEADER_AUX_FIELD,
     files::{self, FoundSnapshot, LoadScope},
 };
 
@@ -84,7 +84,7 @@ fn permission_remedy(error: &io::Error) -> String {
 pub(super) fn read_header(path: &Path) -> Result<Option<SnapshotHeader>, LoadError> {
     let mut header = None;
     let read = file::read(&mut disk::open(path)?, &EncodingLimits::default(), |record| match record {
-        Record::Aux { name, value } if name == HEADER_FIELD.as_bytes() => {
+        Record::Aux { name, value } if name == HEADER_AUX_FIELD.as_bytes() => {
             header = Some(serde_json::from_slice(value).map_err(io::Error::from)?);
             Err(LoadError::Ended)
         }

@@ -13,4 +13,4 @@ pub(crate) mod loading;
 pub(crate) mod saving;
 
 /// The auxiliary field with the [`Header`](rondache_cluster::restart::SnapshotHeader) of a member's snapshot, as JSON.
-pub(super) const HEADER_FIELD: &str = "rondache";
+pub(super) const HEADER_AUX_FIELD: &str = "rondache";

@@ -31,7 +31,7 @@ use rondache_system::{
 };
 
 use super::{
-    HEADER_FIELD,
+    HEADER_AUX_FIELD,
     files::{self, LastRun},
 };
 
@@ -109,7 +109,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
         }
     });
     let path = files::dump_path(&node.settings.load());
-    let saved = match member_with_same_dump(node) {
+    let saved = match member_sharing_dump_path(node) {
         Some(name) => {
             Err(format!("cannot save {}: {name} has files there, too; give each node its own 'dir'", path.display()))
         }
@@ -125,7 +125,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
 
 /// Returns another member that would write the same `dump.rdb`, because it shares this node's `dir`. Not checked if the
 /// operator has chosen another file name.
-fn member_with_same_dump(node: &Node) -> Option<String> {
+fn member_sharing_dump_path(node: &Node) -> Option<String> {
     let settings = node.settings.load();
     let status = node.cluster.status(&settings);
     let own = status.me().filter(|_| settings.snapshots.file_name == "dump.rdb")?.addrs.bus;
@@ -247,7 +247,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
     records.push_aux("redis-ver", REDIS_VERSION.as_bytes());
     records.push_aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
     if let Some(header) = header {
-        records.push_aux(HEADER_FIELD, &serde_json::to_vec(header)?);
+        records.push_aux(HEADER_AUX_FIELD, &serde_json::to_vec(header)?);
     }
     node.scripts.libraries.all().libraries().for_each(|library| records.push_library(&library.text));
     snapshot

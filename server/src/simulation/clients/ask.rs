@@ -236,14 +236,16 @@ impl ClientRequest {
         let key = |slot: &u16| CheckedKey::hot(*slot);
         let pair = |slot: &u16| CheckedKey { slot: *slot, key: KeyKind::Pair };
         match (self, reply) {
-            (Self::Get(subject), found) => vec![(*subject, Action::Read(value_of(found)))],
+            (Self::Get(subject), found) => vec![(*subject, Action::Read(number_in_read_reply(found)))],
             (Self::Set(subject, value), _) => vec![(*subject, Action::Write(*value))],
             (Self::Increment(subject), Value::Integer(number)) => vec![(*subject, Action::Increment(*number))],
             (Self::Delete(subject), Value::Integer(count)) => vec![(*subject, Action::Delete(*count == 1))],
             (Self::SetWithTtl(..) | Self::Push(..) | Self::Pop(_), _) => Vec::new(),
-            (Self::GetSome(slots), Value::Array(found)) if found.len() == slots.len() => {
-                slots.iter().zip(found).map(|(slot, found)| (key(slot), Action::Read(value_of(found)))).collect()
-            }
+            (Self::GetSome(slots), Value::Array(found)) if found.len() == slots.len() => slots
+                .iter()
+                .zip(found)
+                .map(|(slot, found)| (key(slot), Action::Read(number_in_read_reply(found))))
+                .collect(),
             (Self::SetSome(slots, value), Value::Simple(_)) => {
                 slots.iter().map(|slot| (key(slot), Action::Write(*value))).collect()
             }
@@ -263,7 +265,7 @@ impl ClientRequest {
                 _ => panic!("a pair was torn: {numbers:?}"),
             },
             (Self::GetPair(slot) | Self::GetPairInMulti(slot), Value::Array(found)) => match found.as_slice() {
-                [one, other] if one == other => vec![(pair(slot), Action::Read(value_of(one)))],
+                [one, other] if one == other => vec![(pair(slot), Action::Read(number_in_read_reply(one)))],
                 _ => panic!("a pair was torn: {found:?}"),
             },
             _ => panic!("{self:?} was answered {reply:?}"),
@@ -297,7 +299,7 @@ impl Call {
 }
 
 /// The number in the reply to a read.
-pub(in crate::simulation) fn value_of(found: &Value) -> Option<i64> {
+pub(in crate::simulation) fn number_in_read_reply(found: &Value) -> Option<i64> {
     match found {
         Value::Null => None,
         Value::Bulk(text) => Some(number_of(text)),

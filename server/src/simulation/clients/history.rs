@@ -11,7 +11,7 @@ use rondache_linearizable::{Action, Operation, check};
 use rondache_protocol::resp::value::Value;
 
 use super::{
-    ask::{Call, CheckedKey, ClientRequest, Role, parse_replies, random_slot, value_of},
+    ask::{Call, CheckedKey, ClientRequest, Role, number_in_read_reply, parse_replies, random_slot},
     queues::{QUEUE_SLOTS, Queues},
 };
 use crate::simulation::{
@@ -172,9 +172,11 @@ impl History {
                         self.timed.push(TtlWrite { slot, value, ttl_ms, called_ms: call.called_ms });
                     }
                     (ClientRequest::Push(_, element), _) => _ = self.queues.pushed.insert(*element),
-                    (ClientRequest::Pop(_), Value::Array(popped)) => self.queues.popped.extend(value_of(&popped[1])),
+                    (ClientRequest::Pop(_), Value::Array(popped)) => {
+                        self.queues.popped.extend(number_in_read_reply(&popped[1]))
+                    }
                     (ClientRequest::Get(subject), _) if call.role == Role::Caching => {
-                        self.cache.insert(subject.name(), (*subject, value_of(reply)));
+                        self.cache.insert(subject.name(), (*subject, number_in_read_reply(reply)));
                     }
                     _ => {}
                 }

@@ -25,7 +25,7 @@ use rondache_system::clock;
 
 use self::ask::Call;
 pub(super) use self::{
-    ask::{CheckedKey, Role, hash_tag_of, list_key_of, parse_replies, value_of},
+    ask::{CheckedKey, Role, hash_tag_of, list_key_of, number_in_read_reply, parse_replies},
     history::{History, MinorityReply, SeenError, TtlWrite},
     queues::QUEUE_SLOTS,
 };
@@ -271,7 +271,7 @@ impl Client {
             Progress::Complete => {
                 let remote = node.worker.links.remove(key).expect("nobody else ends it");
                 let mut out = Vec::new();
-                remote.assemble(&mut out);
+                remote.assemble_replies(&mut out);
                 node.worker.links.recycle_batch(remote);
                 if let Some(blocked) = blocked_locally {
                     return State::Blocked(call, blocked, now.ms);

@@ -361,7 +361,7 @@ impl SimNode {
             }
             self.coordination.on_storage_event(event);
         }
-        for output in self.coordination.finish_batch() {
+        for output in self.coordination.finish_input_batch() {
             match output {
                 Output::Send(_, message)
                     if !message.is_supported_by_version(self.node.settings.load().cluster.version) => {}

@@ -102,7 +102,8 @@ impl SimNode {
         if feeding.has_resumed {
             self.replication.on_acks(&feeding.outgoing, bytes).expect("members make sense");
         } else {
-            feeding.has_resumed = self.replication.on_first_acks(&feeding.outgoing, bytes).expect("members make sense");
+            feeding.has_resumed =
+                self.replication.resume_stream_from_acks(&feeding.outgoing, bytes).expect("members make sense");
         }
         Some(Vec::new())
     }
@@ -121,7 +122,7 @@ impl SimNode {
         for feeding in &self.streams.feeding {
             let Some(wire) = feeding.wire.filter(|_| feeding.has_resumed) else { continue };
             while feeding.outgoing.poll_work(&cx).is_ready() {
-                self.replication.forward_events(&feeding.outgoing);
+                self.replication.report_stream_events(&feeding.outgoing);
                 if feeding.outgoing.is_closed() {
                     ended.push(wire);
                     break;

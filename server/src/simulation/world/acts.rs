@@ -107,11 +107,11 @@ impl World {
     /// members.
     pub(in crate::simulation) fn can_lose_one_node(&self) -> bool {
         let up = self.active_hosts().len();
-        up >= 3 && (up - 1) * 2 > self.counted_members_max()
+        up >= 3 && (up - 1) * 2 > self.largest_quorum_population()
     }
 
     /// The largest number of members that any node counts for the quorum.
-    fn counted_members_max(&self) -> usize {
+    fn largest_quorum_population(&self) -> usize {
         let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
         nodes.map(|node| node.view.quorum_population()).max().unwrap_or(0)
     }
@@ -144,7 +144,7 @@ impl World {
     }
 
     /// Gives the disks to other hosts, as if the nodes got other addresses. No node may be running.
-    pub(in crate::simulation) fn swap_disks(&mut self) {
+    pub(in crate::simulation) fn shuffle_disks(&mut self) {
         self.add_to_trace(&"swap disks");
         let mut disks: Vec<_> = self.hosts.iter().map(|host| host.disk.clone()).collect();
         self.random.shuffle(&mut disks);
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Sets a host's clock.
-    pub(in crate::simulation) fn set_clock(&mut self, host: usize, skew_ms: i64) {
+    pub(in crate::simulation) fn set_clock_skew(&mut self, host: usize, skew_ms: i64) {
         self.add_to_trace(&("set clock", host, skew_ms));
         let now_ms = self.now_ms;
         self.hosts[host].skews_ms.push((now_ms, skew_ms));

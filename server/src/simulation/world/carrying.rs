@@ -61,7 +61,9 @@ impl World {
                 OutgoingMessage::Control(to, message) => {
                     self.send(host, self.host_by_node[&to], Some(to), NodeInput::Control(node.identity, message));
                 }
-                OutgoingMessage::Join(info) if node.founding.is_some() => self.ask_saved_members(host, node, &info),
+                OutgoingMessage::Join(info) if node.founding.is_some() => {
+                    self.probe_for_former_cluster(host, node, &info)
+                }
                 OutgoingMessage::Join(info) => {
                     let to = self.random.usize(..self.hosts.len());
                     if to != host {
@@ -82,7 +84,7 @@ impl World {
 
     /// Lets a restarted node ask all other hosts once for its former cluster, as in `thread/joining.rs`. If no
     /// reachable host runs a member of a cluster, the node may start the cluster again by itself.
-    fn ask_saved_members(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
+    fn probe_for_former_cluster(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
         let mut found = Vec::new();
         for to in (0..self.hosts.len()).filter(|to| *to != host) {
             match &self.hosts[to].node {
@@ -246,7 +248,7 @@ impl World {
     }
 
     /// Breaks a random open connection between two nodes.
-    pub(in crate::simulation) fn break_some_wire(&mut self) {
+    pub(in crate::simulation) fn break_random_wire(&mut self) {
         if let Some(wire) = self.wires.random_open(&mut self.random) {
             self.add_to_trace(&("break", wire));
             self.break_wire(wire);

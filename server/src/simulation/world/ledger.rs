@@ -79,7 +79,7 @@ impl World {
     /// Writes the keys for a new round. Writes none with `write-acks`, because these commands do not wait for replicas.
     pub(in crate::simulation) fn write_canary_keys(&mut self) {
         self.ledger = CanaryKeys {
-            losses_before_ms: self.last_losses_ms().collect(),
+            losses_before_ms: self.last_loss_times_ms().collect(),
             empty_slots_before: self
                 .nodes()
                 .map(|(_, node)| (node.identity, node.coordinator().failovers().cold))
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    fn last_losses_ms(&self) -> impl Iterator<Item = u64> {
+    fn last_loss_times_ms(&self) -> impl Iterator<Item = u64> {
         self.nodes().map(|(_, node)| node.node.cluster.problems.losses().last_ms).filter(|at_ms| *at_ms > 0)
     }
 
@@ -161,7 +161,7 @@ impl World {
     /// Checks the canary keys after a round. A deleted or overwritten key must not show its old value again. An
     /// unchanged key may be lost only if the faults allow it, and the loss must have been reported.
     pub(super) fn check_canary_keys(&self) {
-        let is_reported = self.last_losses_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
+        let is_reported = self.last_loss_times_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));
         // A loss may be unreported: evictions are not reported, and a node's reports are gone when it ends.
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1 || self.ledger.has_lost_report;
         let may_be_lost = self.faults.expected_guarantee(&self.options) == Guarantee::NoOutdatedValue

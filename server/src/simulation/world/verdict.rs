@@ -11,7 +11,7 @@ use rondache_store::replicate::testing::slot_key_digests;
 
 use super::{BEGAN_UNIX_MS, CoveragePoint, Faults, World};
 use crate::simulation::{
-    clients::{CheckedKey, QUEUE_SLOTS, SeenError, TtlWrite, hash_tag_of, list_key_of, value_of},
+    clients::{CheckedKey, QUEUE_SLOTS, SeenError, TtlWrite, hash_tag_of, list_key_of, number_in_read_reply},
     node::SimNode,
 };
 
@@ -91,12 +91,12 @@ impl World {
         let elements =
             |slot: u16| match self.owner_of_tag(slot).run_in_new_session(&format!("LRANGE {} 0 -1", list_key_of(slot)))
             {
-                Value::Array(elements) => elements.iter().filter_map(value_of).collect::<Vec<i64>>(),
+                Value::Array(elements) => elements.iter().filter_map(number_in_read_reply).collect::<Vec<i64>>(),
                 other => panic!("LRANGE was answered {other:?}"),
             };
         let left: Vec<i64> = QUEUE_SLOTS.into_iter().flat_map(elements).collect();
         let read = |subject: CheckedKey| {
-            value_of(&self.owner_of_tag(subject.slot).run_in_new_session(&subject.read_command()))
+            number_in_read_reply(&self.owner_of_tag(subject.slot).run_in_new_session(&subject.read_command()))
         };
         if let Err(why) = history.end_round((&self.faults, &self.options), read, &left, self.now()) {
             self.fail(&why);
@@ -304,7 +304,8 @@ impl World {
         for slot in 0..self.options.slots {
             let key = format!("{}ttl", hash_tag_of(slot));
             let run = |name: &str| self.owner_of_tag(slot).run_in_new_session(&format!("{name} {key}"));
-            let (Some(value), Value::Integer(deadline_ms)) = (value_of(&run("GET")), run("PEXPIRETIME")) else {
+            let (Some(value), Value::Integer(deadline_ms)) = (number_in_read_reply(&run("GET")), run("PEXPIRETIME"))
+            else {
                 continue;
             };
             if let Some(latest_ms) = self.checks.deadlines.get(&(slot, value))

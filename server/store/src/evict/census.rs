@@ -108,7 +108,7 @@ impl<'k> CandidateFilter<'k> {
     /// prefixes are exempt from eviction.
     pub(super) fn estimated_candidates(self, (db, content): (usize, &Db)) -> usize {
         match self.scope {
-            _ if self.keep.has_database(db) => 0,
+            _ if self.keep.exempts_database(db) => 0,
             Scope::All => content.len_in_slots(self.slots),
             Scope::Volatile => content.len_in_slots(self.slots).min(content.volatile),
         }
@@ -171,12 +171,12 @@ impl Keyspace<'_> {
         let first = rng.usize(..SHARDS);
         (first..SHARDS).chain(0..first).any(|shard| {
             let victim = self.find_candidate(shard, candidates);
-            self.evict_and_release(shard, victim)
+            self.evict_and_unlock(shard, victim)
         })
     }
 
     /// Evicts `victim`, if any, and unlocks its shard. Returns whether a key was evicted.
-    pub(super) fn evict_and_release(&mut self, shard: usize, victim: Option<(usize, Location)>) -> bool {
+    pub(super) fn evict_and_unlock(&mut self, shard: usize, victim: Option<(usize, Location)>) -> bool {
         if let Some((db, place)) = victim {
             self.evict_at(shard, db, place);
         }

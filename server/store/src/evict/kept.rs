@@ -24,14 +24,14 @@ impl EvictionExemptions {
 
     /// Whether all keys of a database are exempt from eviction.
     #[must_use]
-    pub(crate) fn has_database(&self, db: usize) -> bool {
+    pub(crate) fn exempts_database(&self, db: usize) -> bool {
         db < DATABASES && self.databases >> db & 1 == 1
     }
 
     /// Whether a key is exempt from eviction.
     #[must_use]
     pub fn has(&self, db: usize, key: &[u8]) -> bool {
-        self.has_database(db) || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+        self.exempts_database(db) || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
 }
 
@@ -76,7 +76,7 @@ impl KeptKeysMeter {
                 self.cursor = ((*index + 1) % SHARDS, 0, 0);
                 break;
             }
-            let content = shard.db(*db).filter(|_| keep.has_database(*db) || !keep.prefixes.is_empty());
+            let content = shard.db(*db).filter(|_| keep.exempts_database(*db) || !keep.prefixes.is_empty());
             let next = content.and_then(|content| {
                 let table_bytes = content.table.memory_usage() / content.table.len().max(1);
                 content.table.scan(*position, |entry| {

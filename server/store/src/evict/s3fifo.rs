@@ -87,16 +87,16 @@ impl Keyspace<'_> {
         let mut seen = 0;
         (0..RANDOM_SHARD_ATTEMPTS_MAX).map_while(|_| census.weighted_random_shard(rng)).any(|shard| {
             if !needs_own_clock_hand(&census, shard) {
-                return self.move_domain_hand(shard % LOCK_DOMAINS, &census, candidates, &mut seen);
+                return self.advance_domain_clock_hand(shard % LOCK_DOMAINS, &census, candidates, &mut seen);
             }
             self.hold_shard(shard);
-            let victim = self.shard_mut(shard).move_hand(candidates, &mut seen);
-            self.evict_and_release(shard, victim)
+            let victim = self.shard_mut(shard).advance_clock_hand(candidates, &mut seen);
+            self.evict_and_unlock(shard, victim)
         })
     }
 
     /// Advances the clock hand that the shards of `domain` share. Returns whether it has evicted a key.
-    fn move_domain_hand(
+    fn advance_domain_clock_hand(
         &mut self,
         domain: usize,
         census: &Census,
@@ -113,11 +113,11 @@ impl Keyspace<'_> {
             };
             let shard = shard_at(at);
             self.hold_shard(shard);
-            let victim = self.shard_mut(shard).move_hand(candidates, seen);
+            let victim = self.shard_mut(shard).advance_clock_hand(candidates, seen);
             let has_ended = victim.is_none() && self.shard(shard).hand == ClockHand::default();
             // Save the hand's new position, unless another thread has moved it in the meantime.
             let _ = hand.compare_exchange(from, (at + usize::from(has_ended)) % SHARDS, Relaxed, Relaxed);
-            self.evict_and_release(shard, victim)
+            self.evict_and_unlock(shard, victim)
         })
     }
 }
@@ -125,7 +125,7 @@ impl Keyspace<'_> {
 impl Shard {
     /// Moves the shard's clock hand over the next few buckets, until it finds a key to evict. Returns that key's
     /// database and location. The hand wraps after the last bucket. `seen` counts the candidates that were spared.
-    fn move_hand(&mut self, candidates: Candidates<'_>, seen: &mut usize) -> Option<(usize, Location)> {
+    fn advance_clock_hand(&mut self, candidates: Candidates<'_>, seen: &mut usize) -> Option<(usize, Location)> {
         let filter = CandidateFilter::new(self, candidates);
         for db in self.hand.db..self.db_count() {
             let Some(content) = self.db(db) else { continue };

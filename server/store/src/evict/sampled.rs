@@ -43,7 +43,7 @@ impl Keyspace<'_> {
             let sample = sample(locked, CandidateFilter::new(locked, candidates), samples, rng);
             let worst = sample.max_by_key(|&(_, _, entry)| eviction_score(entry, criterion, now_ms));
             let victim = worst.map(|(db, place, _)| (db, place));
-            if self.evict_and_release(shard, victim) {
+            if self.evict_and_unlock(shard, victim) {
                 return true;
             }
         }

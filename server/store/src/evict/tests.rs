@@ -67,7 +67,7 @@ fn key_that_is_read_during_each_turn_of_the_hand_stays() {
         let is_hit = |name: &String| {
             let key = ks.key(name.as_bytes());
             ks.hold_shard(key.shard());
-            ks.read_with(&key, true).is_some()
+            ks.read_with_touch_option(&key, true).is_some()
         };
         (0..50_000).step_by(10).map(|number| number.to_string()).filter(is_hit).count()
     };

@@ -83,7 +83,7 @@ impl<'s> Keyspace<'s> {
 
     /// Adds `count` to the keyspace's change counter, and the key to the change list. Does not notify watching, blocked
     /// or caching clients, so it suits changes such as those of a stream's consumer groups.
-    pub fn count_changes(&mut self, key: &Key<'_>, count: u64) {
+    pub fn record_silent_changes(&mut self, key: &Key<'_>, count: u64) {
         if count > 0 {
             self.counts.changes += count;
             self.add_to_change_list(key, ChangeKind::Touch);
@@ -259,7 +259,7 @@ impl<'s> Keyspace<'s> {
         for written in std::mem::take(&mut self.effects.written) {
             let shard = usize::from(written.slot) % SHARDS;
             if self.holds(shard) {
-                visit(written, self.shard(shard).replica_positions(written.slot));
+                visit(written, self.shard(shard).listed_replica_stream_positions(written.slot));
             }
         }
     }

@@ -77,7 +77,7 @@ impl Keyspace<'_> {
     /// the unit of `ENTRIES_PER_STEP`.
     fn invalidate_in_shard(&mut self, walk: &mut PrefixInvalidation, work_max: usize) -> usize {
         let (db, shard) = (self.command_context.db, walk.shard);
-        let owned = walk.slots.keep_owned(shard, self.shard(shard));
+        let owned = walk.slots.retain_owned_in_shard(shard, self.shard(shard));
         let (mut found, mut work) =
             (Vec::<Box<[u8]>>::new(), if owned.is_empty() { 1 } else { DELETION_COST_IN_ENTRIES });
         let content = self.shard(shard).db(db).filter(|content| content.table.len() > 0 && !owned.is_empty());

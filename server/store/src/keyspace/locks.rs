@@ -7,7 +7,7 @@ use crate::BUSY_CHECK_INTERVAL;
 
 /// How long a command that already holds shards waits for the next one. Then it releases all of them and starts again,
 /// because a script may hold the missing shard and wait for one of these.
-const WAIT_WHILE_HOLDING: Duration = Duration::from_millis(2);
+const NEXT_SHARD_LOCK_TIMEOUT: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 enum HeldShards<'s> {
@@ -135,7 +135,7 @@ impl<'s> Keyspace<'s> {
         self.release();
         let mut guards = std::mem::take(&mut self.locks.buffer);
         while let Some(&shard) = shards.get(guards.len()) {
-            match self.store.try_lock(shard).or_else(|| self.store.lock_for(shard, WAIT_WHILE_HOLDING)) {
+            match self.store.try_lock(shard).or_else(|| self.store.lock_for(shard, NEXT_SHARD_LOCK_TIMEOUT)) {
                 Some(guard) => guards.push((shard, guard)),
                 None => {
                     guards.clear();
@@ -207,11 +207,11 @@ impl<'s> Keyspace<'s> {
     /// Calls `visit` with every shard in turn. Shards that are not locked yet are locked one at a time, so this never
     /// blocks the whole node. Inside a transaction all shards are already locked, and the result is atomic.
     pub(crate) fn for_each_shard(&mut self, visit: impl FnMut(usize, &mut Shard)) {
-        self.for_each_shard_of(None, visit);
+        self.for_each_shard_of_db(None, visit);
     }
 
     /// Calls `visit` with each shard that may hold keys of `db` (`None`: every shard), and locks it for the call.
-    pub(crate) fn for_each_shard_of(&mut self, db: Option<usize>, mut visit: impl FnMut(usize, &mut Shard)) {
+    pub(crate) fn for_each_shard_of_db(&mut self, db: Option<usize>, mut visit: impl FnMut(usize, &mut Shard)) {
         for shard in db.map_or(0..SHARDS, |db| self.shards_of(db)) {
             self.with_shard(shard, |guarded| visit(shard, guarded));
         }

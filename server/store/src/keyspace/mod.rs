@@ -462,13 +462,13 @@ impl<'s> Keyspace<'s> {
     /// The entry of `key`, unless it has expired. Counts as an access, and as a hit or a miss.
     #[inline]
     pub fn read(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
-        self.read_with(key, self.command_context.touch)
+        self.read_with_touch_option(key, self.command_context.touch)
     }
 
     /// The entry of `key`, unless it has expired. Counts as a hit or a miss, and as an access only if `touch` is set.
     /// EXISTS and TTL do not set it, TOUCH always does.
     #[inline]
-    pub fn read_with(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
+    pub fn read_with_touch_option(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let found = self.lookup_uncounted(key, touch);
         let count = |counter: &Cell<u64>| counter.replace(counter.get() + 1).wrapping_add(self.options.random);
         if found.is_some() {

@@ -201,7 +201,7 @@ impl<'s> Keyspace<'s> {
     /// Called when a GET has returned a stale value. A client that sends EXISTS before each GET never gets the nil that
     /// triggers a reload: it reloads only a missing key. So this expires the key if its existence was just reported,
     /// its TTL ended at least one `LEASE` ago, and no client is reloading it.
-    pub fn expire_if_never_loaded(&mut self, key: &Key<'_>) {
+    pub fn expire_if_nobody_reloads(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         let stale_ms =
             self.deadline_ms(key).flatten().map_or(0, |deadline_ms| self.now_ms().saturating_sub(deadline_ms));
@@ -344,7 +344,7 @@ impl<'s> Keyspace<'s> {
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         match self.load_record_or_insert(key, rule) {
-            Some(load) if is_get => load.note_nil_reply(now, now),
+            Some(load) if is_get => load.note_get_miss(now, now),
             Some(load) => load.note_miss(now, now),
             None => {}
         }
@@ -372,13 +372,13 @@ impl<'s> Keyspace<'s> {
 
     /// Whether SET NX may replace the present value: it is due or possibly outdated, and a client is loading the key.
     #[must_use]
-    pub fn is_being_replaced(&mut self, key: &Key<'_>) -> bool {
+    pub fn is_being_reloaded(&mut self, key: &Key<'_>) -> bool {
         self.state_if_reloading(key).is_some()
     }
 
     /// Whether a client is reloading the key because its value is due, not because it may be outdated.
     #[must_use]
-    pub fn is_being_renewed(&mut self, key: &Key<'_>) -> bool {
+    pub fn is_being_reloaded_because_due(&mut self, key: &Key<'_>) -> bool {
         self.state_if_reloading(key) == Some(KeyState::Due)
     }
 
@@ -413,7 +413,7 @@ impl<'s> Keyspace<'s> {
         let is_outdated = rule.options.lease_ms.is_none()
             && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
         let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
-        let is_lock = writer == WriterKind::Adding && !self.may_be_loading(key) && !self.is_being_replaced(key);
+        let is_lock = writer == WriterKind::Adding && !self.may_be_loading(key) && !self.is_being_reloaded(key);
         let fill =
             self.load_record_or_insert(key, rule).map(|load| load.record_set(is_same, times, now)).unwrap_or_default();
         self.end_successful_load(rule, fill);
@@ -438,7 +438,8 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Returns the TTL and shield flags to store with a value. With `doubt_ms` above 0 the value may be outdated, and
-    /// its TTL is shortened. Otherwise the TTL stays. A TTL too short for an early refresh gets `Marks::BRIEF`.
+    /// its TTL is shortened. Otherwise the TTL stays. A TTL too short for an early refresh gets
+    /// `Marks::TTL_TOO_SHORT_FOR_EARLY`.
     fn shielded_ttl(&self, rule: &Rule, key: &Key<'_>, ttl: Ttl, doubt_ms: u32) -> ShieldedTtl {
         let deadline_ms = if ttl == Ttl::Keep { self.deadline_ms(key).flatten() } else { ttl.deadline_ms() };
         if doubt_ms > 0 {
@@ -448,7 +449,7 @@ impl<'s> Keyspace<'s> {
         }
         let is_brief = deadline_ms
             .is_some_and(|deadline_ms| deadline_ms < self.now_ms() + rule.options.early_refresh_ttl_ms_min());
-        ShieldedTtl { ttl, marks: if is_brief { Marks::BRIEF } else { Marks::empty() } }
+        ShieldedTtl { ttl, marks: if is_brief { Marks::TTL_TOO_SHORT_FOR_EARLY } else { Marks::empty() } }
     }
 
     /// Called when a command has written a hash, and its effects are recorded. Shortens the TTL of the whole hash if
@@ -513,7 +514,7 @@ impl<'s> Keyspace<'s> {
         self.shield.is_invalidating = true;
         let times = rule.effective_times();
         let Some(load) = self.load_record_or_insert(key, rule) else { return };
-        let useless = load.take_useless_lease(times, now);
+        let useless = load.end_lease_if_token_or_overdue(times, now);
         load.invalidate_tokens();
         let before = *load;
         load.note_change(times, now);
@@ -645,7 +646,7 @@ impl<'s> Keyspace<'s> {
 impl Store {
     /// Treats all keys as just changed, because a starting node does not know which ones really were. This matters for
     /// rules with `LAG`, whose origin may still return the old value after a change.
-    pub fn note_unknown_changes(&self, now_ms: u64) {
+    pub fn treat_all_keys_as_changed(&self, now_ms: u64) {
         (0..crate::DATABASES).for_each(|db| self.invalidated.add(db, b"", now_ms));
     }
 }

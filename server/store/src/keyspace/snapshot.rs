@@ -178,7 +178,7 @@ impl Shard {
     fn save_next_chunk(&self, unsaved: &mut UnsavedKeys, records: &mut RecordBuffer) -> bool {
         let len_max = records.bytes_len() + BYTES_PER_STEP;
         for _ in 0..BUCKETS_PER_STEP {
-            if records.bytes_len() >= len_max || self.save_piece(unsaved, records) {
+            if records.bytes_len() >= len_max || self.save_large_collection_piece(unsaved, records) {
                 break;
             }
             let ((db, position), mut large) = (unsaved.cursor, Vec::new());
@@ -205,7 +205,7 @@ impl Shard {
     }
 
     /// Saves the next piece of a queued large collection. Returns `false` if none is queued.
-    fn save_piece(&self, unsaved: &mut UnsavedKeys, records: &mut RecordBuffer) -> bool {
+    fn save_large_collection_piece(&self, unsaved: &mut UnsavedKeys, records: &mut RecordBuffer) -> bool {
         let Some((db, key)) = unsaved.large.last() else { return false };
         let entry = unsaved.flushed_table(*db).or(self.db(*db)).and_then(|content| content.get(key));
         let next = entry
@@ -222,7 +222,7 @@ impl Shard {
         let is_meant = |(of, large): &(usize, Box<[u8]>)| *of == db && key.is_none_or(|key| *key == **large);
         if let Some(mut unsaved) = self.unsaved.take_if(|unsaved| unsaved.large.iter().any(is_meant)) {
             let mut pieces = RecordBuffer::default();
-            while !unsaved.has_failed && self.save_piece(&mut unsaved, &mut pieces) {
+            while !unsaved.has_failed && self.save_large_collection_piece(&mut unsaved, &mut pieces) {
                 unsaved.has_failed = pieces.bytes_len() > unsaved.copied_bytes_max;
             }
             unsaved.pieces_ahead = pieces;

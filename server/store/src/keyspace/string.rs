@@ -18,7 +18,7 @@ impl Keyspace<'_> {
     /// # Errors
     /// [`WrongType`] if the key holds a collection, or the error of `change`.
     #[inline]
-    pub fn map_string<V, E>(
+    pub fn update_string<V, E>(
         &mut self,
         key: &Key<'_>,
         change: impl FnOnce(Option<&[u8]>) -> Result<V, E>,
@@ -139,7 +139,7 @@ mod tests {
         with_locked_key(|keyspace, key| {
             keyspace.put_string(key, b"9", Ttl::At(2_000_000));
             for (old, new) in [("9", "10"), ("10", "a longer string than the block has room for")] {
-                let mapped = keyspace.map_string(key, |seen| {
+                let mapped = keyspace.update_string(key, |seen| {
                     assert_eq!(seen, Some(old.as_bytes()));
                     Ok::<_, WrongType>(new)
                 });
@@ -168,7 +168,7 @@ mod tests {
     fn map_string_treats_an_expired_key_as_missing() {
         with_locked_key(|keyspace, key| {
             keyspace.put_string(key, b"9", Ttl::At(COMMAND_CONTEXT.now_ms));
-            let mapped = keyspace.map_string(key, |seen| {
+            let mapped = keyspace.update_string(key, |seen| {
                 assert_eq!(seen, None);
                 Ok::<_, WrongType>("1")
             });
@@ -182,7 +182,7 @@ mod tests {
     fn map_string_refuses_collections() {
         with_locked_key(|keyspace, key| {
             keyspace.put_object(key, Object::Set(crate::types::set::Set::default()), Ttl::Clear);
-            assert_eq!(keyspace.map_string(key, |_| Ok::<_, WrongType>("1")), Err(WrongType));
+            assert_eq!(keyspace.update_string(key, |_| Ok::<_, WrongType>("1")), Err(WrongType));
         });
     }
 }

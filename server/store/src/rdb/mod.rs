@@ -179,7 +179,7 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
 /// Relabels a payload from a newer Redis or Valkey with the latest known version, so that only its type byte decides
 /// whether it can be read. Returns `None` if the version is already known or the payload is corrupt.
 #[must_use]
-pub fn with_known_version(payload: &[u8]) -> Option<Vec<u8>> {
+pub fn relabel_unknown_version(payload: &[u8]) -> Option<Vec<u8>> {
     let (checked, checksum) = payload.split_last_chunk::<8>()?;
     let (body, version) = checked.split_last_chunk::<2>()?;
     let (version, valkey) = (u16::from_le_bytes(*version), Format::Valkey.field_deadlines_version());

@@ -407,9 +407,9 @@ fn only_a_sound_payload_of_a_later_version_gets_a_known_one() {
         payload
     };
     for known in [VERSION_REDIS_MAX, 80] {
-        assert_eq!(with_known_version(&of_version(known)), None);
-        assert_eq!(with_known_version(&of_version(known + 1)), Some(of_version(known)));
-        assert_eq!(with_known_version(&of_version(known + 1)[2..]), None);
+        assert_eq!(relabel_unknown_version(&of_version(known)), None);
+        assert_eq!(relabel_unknown_version(&of_version(known + 1)), Some(of_version(known)));
+        assert_eq!(relabel_unknown_version(&of_version(known + 1)[2..]), None);
     }
 }
 

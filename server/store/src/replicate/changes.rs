@@ -178,7 +178,7 @@ impl Shard {
             // Removing duplicates is slow, and the longest lists come from one busy slot. So skip it for a list of one
             // slot that has too many distinct keys: that list must be truncated anyway.
             let has_several_slots = slots.changes.iter().any(|change| change.slot != slots.changes[0].slot);
-            if has_several_slots || has_room(distinct_keys_at_least(&slots.changes)) {
+            if has_several_slots || has_room(distinct_keys_lower_bound(&slots.changes)) {
                 dedup_changes(&mut slots.changes);
             }
             if !has_room(slots.changes.len()) {
@@ -245,7 +245,7 @@ impl Shard {
     }
 
     /// Visits the slot's keys whose hash has `position` as its upper 32 bits.
-    pub(super) fn visit_keys_at_position(
+    pub(super) fn visit_keys_with_hash_prefix(
         &self,
         slot: u16,
         (db, position): (u8, u32),
@@ -313,7 +313,7 @@ impl ChangeEntry {
 
 /// A lower bound of the number of keys in `changes`, about a tenth too low. It takes far less time than
 /// `dedup_changes`, because its bitmap stays in the processor's first cache.
-fn distinct_keys_at_least(changes: &[ChangeEntry]) -> usize {
+fn distinct_keys_lower_bound(changes: &[ChangeEntry]) -> usize {
     let mut seen = vec![0_u64; changes.len().div_ceil(16).next_power_of_two()];
     let mask = seen.len() - 1;
     for change in changes {
@@ -451,7 +451,7 @@ impl SlotControl<'_> {
     /// HDEL of a missing field. It is listed under the next sequence number, but has no effect that advances the slot
     /// to that number. A replica that inherits the entry would later report it as a change that the owner has missed,
     /// and the owner would delete the key.
-    pub(super) fn advance_past_listed_changes(&mut self, now_ms: u64) {
+    pub(super) fn advance_seq_to_cover_changes(&mut self, now_ms: u64) {
         let (slot, seq) = (self.slot, self.position().seq);
         let mut listed = self.shard.slots.iter().flat_map(|slots| &slots.changes);
         if listed.any(|change| change.slot == slot && change.seq > seq) && self.role() == Role::Owner {
@@ -479,7 +479,7 @@ impl SlotControl<'_> {
             return 0;
         }
         let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms + OVERWRITE_MARGIN_MS));
-        let (outdated, whole) = (mine.outdated_by(theirs), self.shard.whole_database_mask());
+        let (outdated, whole) = (mine.keys_outdated_by(theirs), self.shard.whole_database_mask());
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
         let mut listed: Vec<ChangeEntry> = Vec::new();
@@ -573,7 +573,7 @@ mod tests {
             let is_latest = |a: &&ChangeEntry| all.iter().all(|b| (a.hash, a.db) != (b.hash, b.db) || a.seq >= b.seq);
             let mut kept = all.clone();
             dedup_changes(&mut kept);
-            assert!(distinct_keys_at_least(&all) <= kept.len());
+            assert!(distinct_keys_lower_bound(&all) <= kept.len());
             assert!(kept.iter().map(|change| change.seq).eq(all.iter().filter(is_latest).map(|change| change.seq)));
         }
     }

@@ -7,7 +7,7 @@ use rondache_protocol::bus::{
     identity::Identity,
     replicate::{
         PartialCopy, SlotCopyStart, SlotPosition, put_caught_up, put_changes, put_digest, put_drop_replica,
-        put_epoch_start, put_fill_begin,
+        put_epoch_start, put_slot_copy_start,
     },
 };
 
@@ -103,11 +103,11 @@ impl SlotControl<'_> {
     pub(super) fn drop_content(&mut self) {
         let slot = self.slot;
         self.slots().recent.forget_slot(slot);
-        self.drop_databases(None);
+        self.drop_slot_keys(None);
     }
 
     /// Deletes the slot's keys in one database, or in all.
-    pub(super) fn drop_databases(&mut self, db: Option<usize>) {
+    pub(super) fn drop_slot_keys(&mut self, db: Option<usize>) {
         self.drop_slots(ShardSlots::single(self.slot), db);
     }
 
@@ -130,15 +130,15 @@ impl SlotControl<'_> {
     pub fn drop_keys_outside_whole_database(&mut self) {
         for db in 0..DATABASES {
             if self.shard.database(db).whole_slot().is_none() {
-                self.drop_databases(Some(db));
+                self.drop_slot_keys(Some(db));
             }
         }
-        self.note_keys_lost();
+        self.note_unlisted_key_drop();
     }
 
     /// Records that keys were dropped without an entry in the change list. Advances the sequence number, and marks the
     /// list as incomplete up to there. A node with older data then needs a full copy instead of a partial resync.
-    fn note_keys_lost(&mut self) {
+    fn note_unlisted_key_drop(&mut self) {
         let state = self.state();
         state.at.seq += 1;
         state.changes_complete_after = state.at.seq;
@@ -168,7 +168,7 @@ impl SlotControl<'_> {
         state.begin_epoch(epoch);
         state.epoch_min = epoch;
         if role == Role::Filling || !is_warm {
-            self.note_keys_lost();
+            self.note_unlisted_key_drop();
         }
         let mut unwanted = std::mem::take(&mut self.state().replicas);
         unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.replica_identity()));
@@ -290,7 +290,7 @@ impl SlotControl<'_> {
             Box::new(LinkExtras { lacking: Some(lacking), ..LinkExtras::default() })
         });
         let fill = SlotCopyStart { slot, at: state.at, history: state.history(), rejoin };
-        let is_sent = link.append(now_ms, self.wakes, |buf| put_fill_begin(buf, &fill));
+        let is_sent = link.append(now_ms, self.wakes, |buf| put_slot_copy_start(buf, &fill));
         if is_sent {
             link.start_position = link.last;
             self.state().replicas.push(link);
@@ -304,7 +304,7 @@ impl SlotControl<'_> {
         let changes = |shard: &mut Shard| shard.changes_for_replica(slot, limits);
         let step = self.shard.fill_chunk(slot, to, changes, now_ms, now_boot_ms, self.wakes);
         if matches!(step, FillStep::Done(_)) {
-            self.advance_past_listed_changes(now_ms);
+            self.advance_seq_to_cover_changes(now_ms);
         }
         step
     }
@@ -372,7 +372,7 @@ impl SlotControl<'_> {
         if !matches!(self.role(), Role::Owner | Role::Parked) {
             return;
         }
-        self.advance_past_listed_changes(now_ms);
+        self.advance_seq_to_cover_changes(now_ms);
         self.set_role(Role::Parked);
         let slot = self.slot;
         let epoch = self.state().at.epoch;
@@ -412,7 +412,7 @@ impl SlotControl<'_> {
 
     /// Whether this node made the write at `written` as the slot's owner, and then handed the slot over. The new owner
     /// had the write by then.
-    pub fn has_handed_off(&mut self, written: SlotPosition) -> bool {
+    pub fn was_write_handed_off(&mut self, written: SlotPosition) -> bool {
         let handed_off = self.state().last_handoff_position();
         handed_off.epoch == written.epoch && handed_off.seq >= written.seq
     }

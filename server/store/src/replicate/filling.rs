@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rondache_protocol::{
     bus::{
         changes::ChangeList,
-        replicate::{EffectWords, KeyRecord, put_changes, put_entry, put_fill_end, put_write_reply},
+        replicate::{EffectWords, KeyRecord, put_changes, put_key_record, put_slot_copy_end, put_write_reply},
     },
     command::{self, keys_of},
 };
@@ -124,7 +124,7 @@ impl Shard {
             let passes = |keys: &Vec<DbAndKey>| keys.first().is_none_or(has_passed);
             let needs =
                 each.iter().map(|keys| if passes(keys) { FillAction::Effect } else { FillAction::Nothing }).collect();
-            let is_on_its_way = |key: &DbAndKey| link.deferred().is_some_and(|deferred| deferred.has_begun(key));
+            let is_on_its_way = |key: &DbAndKey| link.deferred().is_some_and(|deferred| deferred.is_in_transfer(key));
             return (needs, each.into_iter().flatten().filter(is_on_its_way).collect());
         }
         let mut keys: Vec<DbAndKey> = each.iter().flatten().filter(|key| has_passed(key)).cloned().collect();
@@ -211,7 +211,7 @@ impl Shard {
             is_kept = link.append(now_ms, wakes, |buf| {
                 slots.recent.export_slot(slot, now_boot_ms, |write| put_write_reply(buf, slot, at.epoch, write));
                 put_changes(buf, slot, at.epoch, &listed.changes);
-                put_fill_end(buf, slot, at);
+                put_slot_copy_end(buf, slot, at);
             });
             link.outgoing.queue_event_on_ack(link.last, StreamEvent::Synced { slot, epoch: at.epoch });
         }
@@ -238,7 +238,7 @@ impl Shard {
         mut put: impl FnMut(u16, usize, EntryRef<'_>),
     ) -> FillCursor {
         if let Some(&FillCursor { db, position }) = lacking.first() {
-            self.visit_keys_at_position(slot, (db as u8, position), |entry| put(slot, db as usize, entry));
+            self.visit_keys_with_hash_prefix(slot, (db as u8, position), |entry| put(slot, db as usize, entry));
         }
         lacking.get(1).copied().unwrap_or(END_CURSOR)
     }
@@ -284,7 +284,7 @@ pub(super) fn put_value(
 ) {
     let Some(payload) = rdb::dump_for_replica(value) else { return };
     let (key, access) = (entry.key(), entry.packed_access_and_marks() | encoding_bits(entry));
-    put_entry(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
+    put_key_record(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
 }
 
 /// Set in [`KeyRecord::access`] if the collection is a hashtable or skiplist on the owner. `PACKED_ENCODING_BIT` is set

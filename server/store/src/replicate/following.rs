@@ -81,9 +81,9 @@ impl SlotControl<'_> {
         self.slots().recent.forget_slot(slot);
         for of_db in rejoin.keys.chunk_by(|one, other| one.0 == other.0) {
             let mut keys = Vec::new();
-            of_db
-                .iter()
-                .for_each(|at| self.shard.visit_keys_at_position(slot, *at, |entry| keys.push(entry.key().into())));
+            of_db.iter().for_each(|at| {
+                self.shard.visit_keys_with_hash_prefix(slot, *at, |entry| keys.push(entry.key().into()))
+            });
             self.drop_keys(of_db[0].0.into(), &keys);
         }
         Ok(())
@@ -123,7 +123,7 @@ impl SlotControl<'_> {
     /// Empties one database of the slot, or all, as the owner has done.
     pub fn on_flush(&mut self, at: SlotPosition, db: Option<usize>) -> Result<(), Refusal> {
         self.shard.accept_effect(self.slot, at, Retention::default(), None)?;
-        self.drop_databases(db);
+        self.drop_slot_keys(db);
         if db.is_none() {
             self.store.compaction.note_flush();
         }

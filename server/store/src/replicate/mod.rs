@@ -229,8 +229,9 @@ impl SlotState {
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
-        // Keys may have been dropped since an older epoch, and `note_keys_lost` then raises `changes_complete_after`.
-        // So a write of an older epoch is known to be present only if it came after that number.
+        // Keys may have been dropped since an older epoch, and `note_unlisted_key_drop` then raises
+        // `changes_complete_after`. So a write of an older epoch is known to be present only if it came after that
+        // number.
         written.epoch == self.at.epoch
             || written.seq > self.changes_complete_after && self.history().epoch_ends(self.at.seq).any(is_in)
     }
@@ -414,7 +415,7 @@ impl Shard {
     }
 
     /// The streams of the replicas that could take the slot over, and the position of the slot's last record in each.
-    pub fn replica_positions(&self, slot: u16) -> Vec<(Arc<Outgoing>, u64)> {
+    pub fn listed_replica_stream_positions(&self, slot: u16) -> Vec<(Arc<Outgoing>, u64)> {
         let states = self.slots.as_ref().map(|slots| &slots.states[slot_index_in_shard(slot)]);
         let links = states.into_iter().flat_map(SlotState::listed_replicas);
         links.map(|link| (link.outgoing.clone(), link.last)).collect()

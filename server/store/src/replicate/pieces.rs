@@ -74,10 +74,10 @@ impl DeferredKeys {
     }
 
     pub(super) fn contains(&self, key: &DbAndKey) -> bool {
-        self.waiting.contains(key) || self.has_begun(key)
+        self.waiting.contains(key) || self.is_in_transfer(key)
     }
 
-    pub(super) fn has_begun(&self, key: &DbAndKey) -> bool {
+    pub(super) fn is_in_transfer(&self, key: &DbAndKey) -> bool {
         self.begun.as_ref().is_some_and(|begun| begun.key == *key)
     }
 }

@@ -18,9 +18,9 @@ const REPLY_BYTES_PER_SHARD_MAX: usize = 128 * 1024;
 /// The slot number that marks a remembered write as invalid.
 const NO_SLOT: u16 = u16::MAX;
 
-/// A `WriteId` with this `origin` is not a write. It tells a new replica how far back the owner remembers writes: its
-/// `number` is the age in ms of the newest forgotten write. This marker is sent as a write because nodes of version 0.1
-/// reject unknown record types. They just store it.
+/// A reserved sender id that turns a `WriteId` into a marker. An owner remembers recent writes to recognize retries.
+/// The marker tells a new replica how far back that memory reaches: its `number` is the age in ms of the newest
+/// forgotten write. It has no record type of its own, because nodes of version 0.1 reject unknown types.
 const FORGOTTEN_ORIGIN: u64 = u64::MAX;
 
 /// Whether the earlier attempt of a retried write was executed.
@@ -98,13 +98,13 @@ impl RecentWrites {
         });
         match self.puts_until_sweep.checked_sub(1) {
             Some(left) => self.puts_until_sweep = left,
-            None => self.drop_writes_past_retry(),
+            None => self.drop_unawaited_writes(),
         }
     }
 
     /// Removes the writes that will not be retried, because their sender's latest write id shows that no client waits
     /// for them any more.
-    fn drop_writes_past_retry(&mut self) {
+    fn drop_unawaited_writes(&mut self) {
         let place_of = |latest: &[WriteId], id: WriteId| latest.binary_search_by_key(&id.origin, |id| id.origin);
         let mut latest = Vec::new();
         for write in self.writes.iter().rev() {
@@ -241,7 +241,8 @@ mod tests {
     #[test]
     fn settled_writes_are_removed_from_between_the_others() {
         let mut recent = RecentWrites::default();
-        let numbered = |origin, count| WriteId { origin, number: WriteId::number_with_window(count..count + 1, count) };
+        let numbered =
+            |origin, count| WriteId { origin, number: WriteId::number_with_retry_window(count..count + 1, count) };
         let (blocked, of_idle_origin) = (id(1), numbered(2, 1));
         recent.put(1, retention_at(10), &WriteWithReply { id: blocked, reply: Some(b"blocked") });
         for count in 2..=10_000 {

@@ -29,7 +29,7 @@ pub const EXISTENCE_SHOWN_GRACE_MS: u32 = 500;
 /// How long a read waits for the value if its own connection holds the lease, and no other connection has asked for the
 /// key (ms). It is short, because a lone client would be waiting for itself. With a connection pool, another connection
 /// asks within this time, and the normal `WAIT` applies.
-pub const LONE_HOLDER_WAIT_MS: u32 = 25;
+pub const OWN_LEASE_WAIT_MS: u32 = 25;
 
 /// The low 32 bits of a Unix time in ms. A [`LoadRecord`] is forgotten long before the value wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,7 +102,7 @@ bitflags! {
         /// The last change happened while a load may have been under way.
         const CHANGED_DURING_LOAD = 1 << 6;
         /// The last nil was that of a GET, and not of EXISTS or a read of a hash.
-        const WANTS_STRING = 1 << 7;
+        const LAST_MISS_WAS_GET = 1 << 7;
     }
 }
 
@@ -230,7 +230,7 @@ impl LoadRecord {
     /// Whether a GET has returned nil so recently that its client's SET may still come.
     #[must_use]
     pub(crate) fn may_be_loading_string(&self, lease_ms: u32, now: WrappingTime) -> bool {
-        self.flags.contains(LoadFlags::WANTS_STRING) && self.nil_at.is_within(lease_ms, now)
+        self.flags.contains(LoadFlags::LAST_MISS_WAS_GET) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether the origin is known to have no value.
@@ -280,7 +280,7 @@ impl LoadRecord {
         }
         if is_leased && self.is_holders_second_read(found, reader) {
             self.flags |= LoadFlags::ASKED_TWICE;
-            self.note_nil_reply(now, now);
+            self.note_get_miss(now, now);
             return ReadVerdict::Lease;
         }
         if found != KeyState::Nothing {
@@ -288,7 +288,7 @@ impl LoadRecord {
         }
         let wait_ms = reader.wait_ms.min(self.useful_wait_ms(reader, times, now));
         if !reader.has_token && (wait_ms == 0 || reader.blocks) {
-            self.note_nil_reply(now.after_ms(wait_ms), now);
+            self.note_get_miss(now.after_ms(wait_ms), now);
         }
         if wait_ms == 0 { ReadVerdict::Nil } else { ReadVerdict::Wait(wait_ms) }
     }
@@ -336,7 +336,7 @@ impl LoadRecord {
             return self.leased_at.left_ms(times.wait_ms, now);
         }
         if self.holder_wait_ends_ms == 0 {
-            self.holder_wait_ends_ms = saturate_to_u16(now.since_ms(self.leased_at) + LONE_HOLDER_WAIT_MS);
+            self.holder_wait_ends_ms = saturate_to_u16(now.since_ms(self.leased_at) + OWN_LEASE_WAIT_MS);
         }
         self.leased_at.left_ms(times.wait_ms.min(self.holder_wait_ends_ms.into()), now)
     }
@@ -352,7 +352,7 @@ impl LoadRecord {
         self.leased_at = if now.is_after(self.leased_at) { now } else { self.leased_at.after_ms(1) };
         (self.holder, self.holder_wait_ends_ms) = (reader.id, 0);
         if !reader.has_token {
-            self.note_nil_reply(now, now);
+            self.note_get_miss(now, now);
         }
     }
 
@@ -366,7 +366,7 @@ impl LoadRecord {
 
     /// Call when the key is deleted. Ends and returns the lease if it is now useless: it has a token, which the
     /// deletion invalidates, or clients have stopped waiting for its load. The next read then gets a new lease.
-    pub(crate) fn take_useless_lease(&mut self, times: RuleTimes, now: WrappingTime) -> Option<Lease> {
+    pub(crate) fn end_lease_if_token_or_overdue(&mut self, times: RuleTimes, now: WrappingTime) -> Option<Lease> {
         let is_overdue = self.fruitless_ms > 0 || !self.leased_at.is_within(times.wait_ms, now);
         let lease = self.lease().filter(|lease| lease.has_token || is_overdue)?;
         self.flags -= LoadFlags::LEASED | LoadFlags::TOKEN;
@@ -375,9 +375,9 @@ impl LoadRecord {
 
     /// Records the nil of a GET, after which the client may load the key and SET it. `until` is when the client gets
     /// the nil: now, or at the end of its wait.
-    pub(crate) fn note_nil_reply(&mut self, until: WrappingTime, now: WrappingTime) {
+    pub(crate) fn note_get_miss(&mut self, until: WrappingTime, now: WrappingTime) {
         self.note_miss(until, now);
-        self.flags |= LoadFlags::WANTS_STRING;
+        self.flags |= LoadFlags::LAST_MISS_WAS_GET;
     }
 
     /// Records a miss of any read, after which the client may load the key. `until` is the end of its wait.
@@ -386,7 +386,7 @@ impl LoadRecord {
             self.leased_at = self.leased_at.later_of(now);
         }
         if self.flags.contains(LoadFlags::LOAD_ENDED) {
-            self.flags -= LoadFlags::LOAD_ENDED | LoadFlags::WANTS_STRING;
+            self.flags -= LoadFlags::LOAD_ENDED | LoadFlags::LAST_MISS_WAS_GET;
         }
         self.nil_at = self.nil_at.later_of(until);
         if self.change_visible_at.is_after(now) {
@@ -627,7 +627,7 @@ mod tests {
         for (is_pool, verdict) in [(false, ReadVerdict::Nil), (true, ReadVerdict::Wait(450))] {
             let mut load = LoadRecord::default();
             assert_eq!([read_missing_key(&mut load, 1, 0), read_missing_key(&mut load, 1, 1)], [ReadVerdict::Lease; 2]);
-            assert_eq!(read_missing_key(&mut load, 1, 2), ReadVerdict::Wait(LONE_HOLDER_WAIT_MS));
+            assert_eq!(read_missing_key(&mut load, 1, 2), ReadVerdict::Wait(OWN_LEASE_WAIT_MS));
             if is_pool {
                 assert_eq!(read_missing_key(&mut load, 2, 5), ReadVerdict::Wait(495));
             }

@@ -24,7 +24,7 @@ const ENLARGED_SHARDS_MAX: usize = 16;
 /// Counts the shards that use the higher limit `ENLARGED_SHARD_RECORDS_MAX`. Each holds a clone, so the reference count
 /// is the counter.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct EnlargedShards(Arc<()>);
+pub(crate) struct EnlargedShardCounter(Arc<()>);
 
 /// Below this many records, insertions do not clean up expired ones. Only the sweep does.
 const RECORDS_FOR_CLEANUP_MIN: usize = 64;
@@ -83,7 +83,7 @@ pub(crate) struct LoadRecords {
     untracked_at: Option<WrappingTime>,
     /// When keys without a record may last have changed. Only rules with a `LAG` need that.
     untracked_change_at: Option<WrappingTime>,
-    wide: Option<EnlargedShards>,
+    wide: Option<EnlargedShardCounter>,
 }
 
 impl LoadRecords {
@@ -92,7 +92,7 @@ impl LoadRecords {
     }
 
     /// Raises a full shard's limit to `ENLARGED_SHARD_RECORDS_MAX`, unless too many shards already use that limit.
-    pub(crate) fn enlarge_if_full(&mut self, shards: &EnlargedShards) {
+    pub(crate) fn enlarge_if_full(&mut self, shards: &EnlargedShardCounter) {
         if self.wide.is_none() && self.by_key.len() >= RECORDS_PER_SHARD_MAX {
             // The limit has 1 added, because the store itself also holds a reference.
             self.wide = Some(shards.clone()).filter(|shards| Arc::strong_count(&shards.0) <= ENLARGED_SHARDS_MAX + 1);
@@ -224,7 +224,7 @@ mod tests {
     fn too_many_keys_leave_a_gap_until_their_loads_have_ended() {
         let mut loads = LoadRecords::default();
         let add = |loads: &mut LoadRecords, name: String, ms| {
-            add(loads, &name, ms)?.note_nil_reply(WrappingTime::from_unix_ms(ms), WrappingTime::from_unix_ms(ms));
+            add(loads, &name, ms)?.note_get_miss(WrappingTime::from_unix_ms(ms), WrappingTime::from_unix_ms(ms));
             Some(())
         };
         for index in 0..RECORDS_PER_SHARD_MAX {
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn only_a_few_shards_are_wide_at_a_time() {
-        let shards = EnlargedShards::default();
+        let shards = EnlargedShardCounter::default();
         let mut all: Vec<LoadRecords> = (0..=ENLARGED_SHARDS_MAX).map(|_| full_of_absent_keys()).collect();
         all.iter_mut().for_each(|loads| loads.enlarge_if_full(&shards));
         assert_eq!(

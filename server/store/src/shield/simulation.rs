@@ -190,7 +190,7 @@ impl World {
             }
             Event::Delete => {
                 self.cached = None;
-                self.load.take_useless_lease(self.times, self.now());
+                self.load.end_lease_if_token_or_overdue(self.times, self.now());
                 self.load.note_change(self.times, self.now());
             }
             Event::Write { sets, then_ms } => {

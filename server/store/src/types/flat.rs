@@ -21,7 +21,7 @@ pub(crate) const TRAILER_LEN: usize = 3;
 pub(crate) const EMPTY_FORM_LEN_MAX: usize = 1 + u8::MAX as usize + TRAILER_LEN;
 /// A collection whose elements take more bytes than this gets an allocation of its own. Each command copies a flat
 /// collection, which would be slow for a large one.
-const FLAT_ELEMENT_BYTES_MAX: usize = 256;
+const FLAT_COLLECTION_BYTES_MAX: usize = 256;
 /// A hash with more bytes than this is not stored flat. The limit covers a session with a value of 1 KB.
 pub(crate) const FLAT_HASH_BYTES_MAX: usize = 1280;
 /// The thread's reusable spare buffer is recognised by this capacity. It is not a size class, so other buffers seldom
@@ -80,7 +80,7 @@ impl FlatForm {
         let len_max = if matches!(shape, FlatEncoding::Hash | FlatEncoding::HashAsTable) {
             FLAT_HASH_BYTES_MAX
         } else {
-            FLAT_ELEMENT_BYTES_MAX
+            FLAT_COLLECTION_BYTES_MAX
         };
         if buf.len() - start <= len_max {
             return Some(Self { shape, count: count as u16, buf: std::mem::take(buf), start });

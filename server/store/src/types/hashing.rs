@@ -3,7 +3,7 @@
 //! A client that finds many names with equal hashes could turn every access to a collection into a search through all
 //! of them. Two measures prevent that. The hashes are keyed with random numbers that clients cannot know. If a
 //! collection has far more collisions than chance allows, it changes from XXH3, which is fast, to SipHash, which is
-//! designed to resist such attacks: see `MemberHash`.
+//! designed to resist such attacks: see `MemberHasher`.
 
 use std::{hash::BuildHasher, sync::OnceLock};
 
@@ -12,28 +12,28 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The secret seeds of the hash functions.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct HashKeys {
+pub struct HashSeeds {
     /// The seed of XXH3.
     pub fast: u64,
     /// The key of SipHash.
     pub strong: [u64; 2],
 }
 
-static HASH_KEYS: OnceLock<HashKeys> = OnceLock::new();
+static HASH_SEEDS: OnceLock<HashSeeds> = OnceLock::new();
 
 /// Sets the hash functions' secret seeds, which are zero otherwise. Call it once, before anything is hashed. Returns
 /// `false` if they were already set or used.
-pub fn init_hash_keys(keys: HashKeys) -> bool {
-    HASH_KEYS.set(keys).is_ok()
+pub fn init_hash_seeds(keys: HashSeeds) -> bool {
+    HASH_SEEDS.set(keys).is_ok()
 }
 
-fn hash_keys() -> &'static HashKeys {
-    HASH_KEYS.get_or_init(HashKeys::default)
+fn hash_seeds() -> &'static HashSeeds {
+    HASH_SEEDS.get_or_init(HashSeeds::default)
 }
 
 /// The hash function of a large collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum MemberHash {
+pub(super) enum MemberHasher {
     /// XXH3.
     #[default]
     Fast,
@@ -41,18 +41,18 @@ pub(super) enum MemberHash {
     Strong,
 }
 
-impl MemberHash {
+impl MemberHasher {
     #[inline]
     pub(super) fn hash_member(self, member: &[u8]) -> u64 {
         match self {
-            Self::Fast => xxh3_64_with_seed(member, hash_keys().fast),
+            Self::Fast => xxh3_64_with_seed(member, hash_seeds().fast),
             Self::Strong => keyed_sip_hasher().hash(member),
         }
     }
 }
 
 fn keyed_sip_hasher() -> SipHasher13 {
-    let [key0, key1] = hash_keys().strong;
+    let [key0, key1] = hash_seeds().strong;
     SipHasher13::new_with_keys(key0, key1)
 }
 
@@ -78,7 +78,7 @@ pub(super) mod tests {
     /// Generates `count` strings of eight bytes whose XXH3 hashes differ only in a counter that starts at bit `shift`.
     pub(in crate::types) fn colliding_members(count: u64, shift: u32) -> impl Iterator<Item = [u8; 8]> {
         // For this length, XXH3 is a permutation of the input XOR a mask that follows from the seed.
-        let mask = invert_xxh3_mix(MemberHash::Fast.hash_member(&[0; 8]));
+        let mask = invert_xxh3_mix(MemberHasher::Fast.hash_member(&[0; 8]));
         (0..count)
             .map(move |number| (invert_xxh3_mix(0x5a5a << 48 | number << shift) ^ mask).rotate_left(32).to_le_bytes())
     }
@@ -101,14 +101,14 @@ pub(super) mod tests {
     #[test]
     fn chosen_members_collide() {
         for (number, member) in (0..1000).zip(colliding_members(1000, 8)) {
-            assert_eq!(MemberHash::Fast.hash_member(&member), 0x5a5a << 48 | number << 8);
+            assert_eq!(MemberHasher::Fast.hash_member(&member), 0x5a5a << 48 | number << 8);
         }
     }
 
     #[test]
     fn members_that_collide_in_xxh3_differ_in_siphash() {
         let hashes: std::collections::HashSet<u64> =
-            colliding_members(1000, 8).map(|member| MemberHash::Strong.hash_member(&member) >> 32).collect();
+            colliding_members(1000, 8).map(|member| MemberHasher::Strong.hash_member(&member) >> 32).collect();
         assert!(hashes.len() > 990);
     }
 }

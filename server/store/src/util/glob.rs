@@ -28,7 +28,7 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
             // The text has ended before the pattern. Do not backtrack: a longer `*` match would leave even less text.
             None => return false,
             Some(_) if at == pattern.len() => None,
-            Some(&byte) => match_one(&pattern[at..], byte, nocase),
+            Some(&byte) => match_first_token(&pattern[at..], byte, nocase),
         };
         match (step, retry) {
             (Some(length), _) => {
@@ -52,11 +52,11 @@ pub fn is_literal(pattern: &[u8]) -> bool {
 
 /// Matches `byte` against the first element of a pattern, which must not be empty or start with a star. Returns the
 /// element's length, or `None` if it does not match.
-fn match_one(pattern: &[u8], byte: u8, nocase: bool) -> Option<usize> {
+fn match_first_token(pattern: &[u8], byte: u8, nocase: bool) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'[', rest @ ..] => {
-            let (inside, length) = match_set(rest, byte, nocase);
+            let (inside, length) = match_char_class(rest, byte, nocase);
             inside.then_some(length + 1)
         }
         [b'\\', literal, ..] => bytes_match(*literal, byte, nocase).then_some(2),
@@ -67,7 +67,7 @@ fn match_one(pattern: &[u8], byte: u8, nocase: bool) -> Option<usize> {
 
 /// Matches `byte` against a set whose opening bracket was removed. Returns whether it matches, and the set's length
 /// including its closing bracket. A set without a closing bracket extends to the end of the pattern.
-fn match_set(set: &[u8], byte: u8, nocase: bool) -> (bool, usize) {
+fn match_char_class(set: &[u8], byte: u8, nocase: bool) -> (bool, usize) {
     let negated = set.first() == Some(&b'^');
     let mut at = usize::from(negated);
     let mut found = false;
@@ -199,7 +199,7 @@ mod tests {
             }
             ([], _) | (_, []) => false,
             (_, [byte, after @ ..]) => {
-                match_one(pattern, *byte, false).is_some_and(|length| naive_matches(&pattern[length..], after))
+                match_first_token(pattern, *byte, false).is_some_and(|length| naive_matches(&pattern[length..], after))
             }
         }
     }

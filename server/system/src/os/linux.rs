@@ -50,7 +50,7 @@ pub fn set_user_timeout(socket: &Socket, limit: Duration) -> io::Result<()> {
 
 /// The user and system CPU time of this process.
 #[must_use]
-pub fn processor_time() -> [Duration; 2] {
+pub fn user_and_system_cpu_time() -> [Duration; 2] {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The process's name may contain any character, so the fields are counted from its closing bracket.
     let mut fields = stat.rsplit_once(')').unwrap_or_default().1.split_ascii_whitespace().skip(11);

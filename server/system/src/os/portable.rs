@@ -36,7 +36,7 @@ pub fn set_user_timeout(_socket: &Socket, _limit: Duration) -> io::Result<()> {
 
 /// The CPU time of this process. System time is reported as user time.
 #[must_use]
-pub fn processor_time() -> [Duration; 2] {
+pub fn user_and_system_cpu_time() -> [Duration; 2] {
     [clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default(), Duration::ZERO]
 }
 

@@ -230,7 +230,7 @@ impl ModelStorage {
             Order::Fill(to) if is_own => self.copy_slot_to(to, None, sent),
             Order::Merge(theirs) if self.is_serving() => {
                 let seq = mine.at.seq + 1;
-                let is_outdated = mine.outdated_by(&theirs).contains(0, 0);
+                let is_outdated = mine.keys_outdated_by(&theirs).contains(0, 0);
                 for change in theirs
                     .changes_missing_from(&mine)
                     .filter(|change| change.kind.outdates_earlier_value() && is_outdated)

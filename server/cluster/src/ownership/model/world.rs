@@ -85,7 +85,7 @@ pub(super) enum Move {
     Deliver(Link),
     /// The first node notices that the second is dead, or alive.
     Notice(usize, usize),
-    /// The first node was frozen, and gets the row of the second.
+    /// After a freeze, the first node asks whether its data is still current. The second node replies with its row.
     Witness(usize, usize),
     Reconcile(usize),
     Depart(usize),

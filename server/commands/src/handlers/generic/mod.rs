@@ -78,7 +78,8 @@ fn touch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn reply_existing_key_count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, touch: bool) -> CommandResult {
-    let found = (1..args.len()).filter(|&index| ctx.ks.read_with(&ctx.key(args, index), touch).is_some()).count();
+    let found =
+        (1..args.len()).filter(|&index| ctx.ks.read_with_touch_option(&ctx.key(args, index), touch).is_some()).count();
     ctx.reply.count(found);
     Ok(())
 }
@@ -86,7 +87,7 @@ fn reply_existing_key_count(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, touch: bool)
 /// `TYPE key`
 fn r#type(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let name = ctx.ks.read_with(&key, false).map_or("none", |entry| entry.value().kind().name());
+    let name = ctx.ks.read_with_touch_option(&key, false).map_or("none", |entry| entry.value().kind().name());
     ctx.reply.simple(name);
     Ok(())
 }

@@ -72,7 +72,7 @@ pub(super) fn hstrlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `HLEN key`: as in Redis and Valkey, an expired field counts until it is removed. So HLEN is O(1).
 pub(super) fn hlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let len = ctx.ks.read_collection::<Hash>(&key)?.as_deref().map_or(0, Hash::total_len);
+    let len = ctx.ks.read_collection::<Hash>(&key)?.as_deref().map_or(0, Hash::len_including_expired);
     ctx.reply.count(len);
     Ok(())
 }
@@ -322,7 +322,7 @@ fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_va
     write_pairs_header(&mut ctx.reply, wanted, with_values);
     // If over a quarter of the fields have expired, collect the live ones once. Each random draw from the hash itself
     // might scan all of it to find a live field.
-    let live = (hash.len(now_ms) < hash.total_len() / 4 * 3).then(|| Vec::from_iter(hash.iter(now_ms)));
+    let live = (hash.len(now_ms) < hash.len_including_expired() / 4 * 3).then(|| Vec::from_iter(hash.iter(now_ms)));
     for _ in 0..wanted {
         let drawn = match &live {
             Some(live) => ctx.rng.choice(live).copied(),

@@ -117,7 +117,7 @@ fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let known = &ctx.node.scripts.libraries;
     let subcommand = resolve_subcommand(ctx.spec, args)?;
     if subcommand.flags.contains(Flags::WRITE) {
-        ctx.node.check_catalog_change()?;
+        ctx.node.check_may_change_catalog()?;
     }
     match subcommand.name {
         "load" => return function_load(ctx, args),
@@ -332,7 +332,7 @@ fn function_stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 fn kill_busy_script(ctx: &mut Ctx<'_, '_>, kind: Kind) -> CommandResult {
     let is_entry_node = ctx.node.clients.get(ctx.session.client.id).is_some();
     if is_entry_node {
-        ctx.node.cluster.control.request_kill(kind);
+        ctx.node.cluster.control.request_script_kill(kind);
     }
     ctx.node.scripts.busy.kill(kind)?;
     ctx.reply.ok();

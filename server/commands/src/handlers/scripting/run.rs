@@ -29,7 +29,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    keys::{HashedKey, HashedKeys, for_each_slot, named_subcommand, uses_all_slots},
+    keys::{HashedKey, HashedKeys, for_each_slot, subcommand_or_own_spec, uses_all_slots},
     table::LastCommand,
 };
 use rondache_script::{
@@ -298,7 +298,7 @@ impl CalledScript<'_> {
 
     /// Checks the flags in the script's `#!lua` line. Without that line, each command is checked when it is called.
     fn check_flags(&self, ctx: &Ctx<'_, '_>) -> CommandResult {
-        if self.flags.contains(ScriptFlags::UNDECLARED) {
+        if self.flags.contains(ScriptFlags::NO_SHEBANG) {
             return Ok(());
         }
         if self.flags.contains(ScriptFlags::NO_CLUSTER) && ctx.is_clustered() {
@@ -500,7 +500,7 @@ impl ScriptRun<'_, '_, '_> {
             return Err((None, refused_call_error("ERR Unknown command called from script")));
         };
         let spec = command.spec;
-        let named = named_subcommand(spec, args);
+        let named = subcommand_or_own_spec(spec, args);
         let counted = rondache_request::table::counter_index_of(index, spec, args);
         let refused = |text| Err((Some(counted), refused_call_error(text)));
         if !spec.subcommands.is_empty() && args.len() > 1 && spec.subcommand(args.get(1)).is_none() {

@@ -137,7 +137,7 @@ fn write_key_spec(reply: &mut ReplyWriter<'_>, keys: &KeySpec) {
             write_key_search_step(reply, "index", &[("index", index)]);
         }
         BeginSearch::Keyword { word, start_from } => {
-            begin_key_search_step(reply, "keyword", 2);
+            write_key_search_step_header(reply, "keyword", 2);
             reply.bulk(b"keyword");
             reply.bulk(word.as_bytes());
             reply.bulk(b"startfrom");
@@ -157,7 +157,7 @@ fn write_key_spec(reply: &mut ReplyWriter<'_>, keys: &KeySpec) {
     }
 }
 
-fn begin_key_search_step(reply: &mut ReplyWriter<'_>, kind: &str, numbers: usize) {
+fn write_key_search_step_header(reply: &mut ReplyWriter<'_>, kind: &str, numbers: usize) {
     reply.map(2);
     reply.bulk(b"type");
     reply.bulk(kind.as_bytes());
@@ -166,7 +166,7 @@ fn begin_key_search_step(reply: &mut ReplyWriter<'_>, kind: &str, numbers: usize
 }
 
 fn write_key_search_step(reply: &mut ReplyWriter<'_>, kind: &str, numbers: &[(&str, i16)]) {
-    begin_key_search_step(reply, kind, numbers.len());
+    write_key_search_step_header(reply, kind, numbers.len());
     for (name, number) in numbers {
         reply.bulk(name.as_bytes());
         reply.integer(i64::from(*number));

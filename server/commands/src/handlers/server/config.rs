@@ -28,7 +28,7 @@ pub(super) fn config(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.node.stats.reset();
             ctx.node.cluster.problems.obstacles.reset();
             ctx.node.reset_advice_stats();
-            ctx.node.memory.reset_freed_keys();
+            ctx.node.memory.reset_freed_key_count();
             ctx.node.scripts.texts.reset_evicted();
             ctx.node.records.log.reset_counts();
             ctx.reply.ok();
@@ -90,7 +90,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     // Check that cluster-wide settings may change now, which can need a quorum. Exempt `partition-policy`, or nodes
     // that have lost their quorum for good could not recover.
     if changes.iter().any(|(parameter, ..)| parameter.is_in_catalog() && parameter.name != "partition-policy") {
-        ctx.node.check_catalog_change()?;
+        ctx.node.check_may_change_catalog()?;
     }
     let tls = load_tls(ctx, &changes)?;
     let users = ctx.node.settings.update(|settings| {
@@ -127,7 +127,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
     }
     ctx.node.propagate_user_changes(ctx.session, &users);
-    notify_cluster(ctx, &changes);
+    share_changes_with_cluster(ctx, &changes);
     if !ctx.waiting.is_in_transaction_or_script() {
         ctx.node.apply_settings();
     } else {
@@ -148,7 +148,7 @@ fn audit_setting_change(ctx: &Ctx<'_, '_>, parameter: &Parameter, value: &str) {
 
 /// Records the changed cluster-wide settings in the catalog, and wakes the cluster layer, which uses some local
 /// settings, too.
-fn notify_cluster(ctx: &Ctx<'_, '_>, changes: &[ParameterChange<'_>]) {
+fn share_changes_with_cluster(ctx: &Ctx<'_, '_>, changes: &[ParameterChange<'_>]) {
     let shared = changes.iter().filter(|(parameter, ..)| parameter.is_cluster_wide);
     let items: Vec<_> = shared.map(|(parameter, ..)| (Kind::Setting, parameter.name.to_owned())).collect();
     ctx.node.cluster.catalog.record_and_broadcast(&items, &ctx.node.settings);

@@ -441,7 +441,7 @@ fn cluster_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 }
 
 fn cpu_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
-    let [user, system] = os::processor_time().map(|time| time.as_secs_f64());
+    let [user, system] = os::user_and_system_cpu_time().map(|time| time.as_secs_f64());
     // A node has no child processes.
     for (name, seconds) in [
         ("used_cpu_sys", system),

@@ -77,7 +77,7 @@ fn del(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Changes the rules of the whole cluster.
 fn update_rules(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>, Options)>) -> CommandResult {
-    ctx.node.check_catalog_change()?;
+    ctx.node.check_may_change_catalog()?;
     ctx.node
         .settings
         .update(|settings| {

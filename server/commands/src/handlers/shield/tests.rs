@@ -1,6 +1,6 @@
 //! Replies to clients of a protected key, with a clock that the tests set.
 
-use rondache_store::shield::load::{EXISTENCE_SHOWN_GRACE_MS, LONE_HOLDER_WAIT_MS};
+use rondache_store::shield::load::{EXISTENCE_SHOWN_GRACE_MS, OWN_LEASE_WAIT_MS};
 
 use crate::executor::harness::{Harness, NOW_MS};
 
@@ -90,7 +90,7 @@ fn client_that_looks_twice_before_it_loads_gets_nil_twice() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     assert_eq!([harness.run("GET page:1"), harness.run("GET page:1")], [NIL, NIL]);
     assert_eq!(harness.run("GET page:1"), BLOCKED_REPLY);
-    harness.now_ms += u64::from(LONE_HOLDER_WAIT_MS);
+    harness.now_ms += u64::from(OWN_LEASE_WAIT_MS);
     assert_eq!(harness.run("GET page:1"), NIL, "it is alone, and would wait for itself");
     harness.run("SET page:2 old EX 100");
     harness.now_ms += 95_000;

@@ -89,7 +89,7 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 /// Records the number of changes that XCLAIM or XAUTOCLAIM has made, because only a command with changes is replicated.
 /// `is_new` is set if the command has created the consumer.
 fn record_claim_changes(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, is_new: bool, changes: u64) {
-    ctx.ks.count_changes(key, changes);
+    ctx.ks.record_silent_changes(key, changes);
     if is_new {
         note_metadata_change(ctx, key, "xgroup-createconsumer");
     }

@@ -93,7 +93,7 @@ fn delete_each_id(
         ctx.reply.integer(apply(stream, id, mode) as i64);
     }
     let (has_removed, acknowledged) = (stream.log.len() < len_before, pending_before - pending(stream));
-    ctx.ks.count_changes(&key, acknowledged as u64);
+    ctx.ks.record_silent_changes(&key, acknowledged as u64);
     if has_removed {
         ctx.notify_changed(&key, EventClass::STREAM, "xdel");
     }

@@ -21,7 +21,7 @@ use crate::handlers::{ctx::Ctx, stream};
 const ENTRY_LEN_MAX: usize = 1 << 30;
 
 /// Without LIMIT, a trim with `~` removes up to this many stream nodes (blocks of entries).
-const NODES_TRIMMED_MAX: usize = 100;
+const STREAM_NODES_TRIMMED_MAX: usize = 100;
 
 /// `XADD key [NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value …]`
 pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -161,7 +161,7 @@ fn parse_non_negative(args: &Args<'_>, index: usize, option: &str) -> Result<usi
 
 /// The largest number of entries that a trim with `~` removes, if it has no LIMIT.
 fn default_trim_limit(limits: &EncodingLimits) -> usize {
-    match limits.stream_node_max_entries.saturating_mul(NODES_TRIMMED_MAX) {
+    match limits.stream_node_max_entries.saturating_mul(STREAM_NODES_TRIMMED_MAX) {
         0 => 10_000,
         max => max.min(1_000_000),
     }

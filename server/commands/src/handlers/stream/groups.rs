@@ -22,7 +22,7 @@ pub(super) fn xack(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let ids = stream::parse_id_list(args, 3)?;
         acknowledged = ids.into_iter().filter(|id| group.acknowledge(*id)).count();
     }
-    ctx.ks.count_changes(&key, acknowledged as u64);
+    ctx.ks.record_silent_changes(&key, acknowledged as u64);
     ctx.reply.count(acknowledged);
     Ok(())
 }

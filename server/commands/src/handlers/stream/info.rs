@@ -45,9 +45,9 @@ pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             reply.array(stream.groups().len());
             for (name, group) in stream.groups() {
                 reply.map(6);
-                begin_field(reply, "name").bulk(name);
-                begin_field(reply, "consumers").count(group.consumers_len());
-                begin_field(reply, "pending").count(group.pending_len());
+                write_field_name(reply, "name").bulk(name);
+                write_field_name(reply, "consumers").count(group.consumers_len());
+                write_field_name(reply, "pending").count(group.pending_len());
                 describe_group_progress(reply, group, &stream.log);
             }
         }
@@ -74,22 +74,22 @@ fn parse_full_option(args: &Args<'_>) -> Result<Option<usize>, CommandError> {
 }
 
 /// Writes the name of a field. Its value must follow.
-fn begin_field<'r, 'w>(reply: &'r mut ReplyWriter<'w>, name: &str) -> &'r mut ReplyWriter<'w> {
+fn write_field_name<'r, 'w>(reply: &'r mut ReplyWriter<'w>, name: &str) -> &'r mut ReplyWriter<'w> {
     reply.bulk(name.as_bytes());
     reply
 }
 
 fn write_id_field(reply: &mut ReplyWriter<'_>, name: &str, id: Id) {
-    begin_field(reply, name).bulk(id.text().as_bytes());
+    write_field_name(reply, name).bulk(id.text().as_bytes());
 }
 
 fn describe_consumer(reply: &mut ReplyWriter<'_>, consumer: &Consumer, now_ms: u64) {
     let inactive_ms = consumer.active_ms.map_or(-1, |active_ms| now_ms as i64 - active_ms as i64);
     reply.map(4);
-    begin_field(reply, "name").bulk(consumer.name());
-    begin_field(reply, "pending").count(consumer.pending_len());
-    begin_field(reply, "idle").integer(now_ms.saturating_sub(consumer.seen_ms) as i64);
-    begin_field(reply, "inactive").integer(inactive_ms);
+    write_field_name(reply, "name").bulk(consumer.name());
+    write_field_name(reply, "pending").count(consumer.pending_len());
+    write_field_name(reply, "idle").integer(now_ms.saturating_sub(consumer.seen_ms) as i64);
+    write_field_name(reply, "inactive").integer(inactive_ms);
 }
 
 /// Writes the three fields that show how far a group has read.
@@ -97,21 +97,21 @@ fn describe_group_progress(reply: &mut ReplyWriter<'_>, group: &Group, log: &Log
     write_id_field(reply, "last-delivered-id", group.last_id);
     for (name, count) in [("entries-read", group.entries_read.map(|read| read as i64)), ("lag", group.lag(log))] {
         match count {
-            Some(count) => begin_field(reply, name).integer(count),
-            None => begin_field(reply, name).null(),
+            Some(count) => write_field_name(reply, name).integer(count),
+            None => write_field_name(reply, name).null(),
         }
     }
 }
 
 /// Writes the seven fields that XINFO STREAM returns both with and without FULL.
 fn write_common_stream_fields(reply: &mut ReplyWriter<'_>, log: &Log) {
-    begin_field(reply, "length").count(log.len());
+    write_field_name(reply, "length").count(log.len());
     // There is no radix tree here. Report the number of entry blocks, which correspond to its keys in Redis.
-    begin_field(reply, "radix-tree-keys").count(log.nodes().len());
-    begin_field(reply, "radix-tree-nodes").count(log.nodes().len() + 1);
+    write_field_name(reply, "radix-tree-keys").count(log.nodes().len());
+    write_field_name(reply, "radix-tree-nodes").count(log.nodes().len() + 1);
     write_id_field(reply, "last-generated-id", log.last_id);
     write_id_field(reply, "max-deleted-entry-id", log.max_removed_id);
-    begin_field(reply, "entries-added").integer(log.added as i64);
+    write_field_name(reply, "entries-added").integer(log.added as i64);
     write_id_field(reply, "recorded-first-entry-id", log.first_entry_id().unwrap_or(Id::MIN));
 }
 
@@ -119,29 +119,29 @@ fn describe_stream(reply: &mut ReplyWriter<'_>, stream: &Stream) {
     let log = &stream.log;
     reply.map(10);
     write_common_stream_fields(reply, log);
-    begin_field(reply, "groups").count(stream.groups().len());
+    write_field_name(reply, "groups").count(stream.groups().len());
     write_entry_field(reply, "first-entry", log.iter().next());
     write_entry_field(reply, "last-entry", log.range_back(Id::MIN..=Id::MAX).next());
 }
 
 fn write_entry_field(reply: &mut ReplyWriter<'_>, name: &str, entry: Option<Entry<'_>>) {
     match entry {
-        Some(entry) => reply_entry(begin_field(reply, name), &entry),
-        None => begin_field(reply, name).null(),
+        Some(entry) => reply_entry(write_field_name(reply, name), &entry),
+        None => write_field_name(reply, name).null(),
     }
 }
 
 fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: usize) {
     reply.map(9);
     write_common_stream_fields(reply, &stream.log);
-    reply_entries(begin_field(reply, "entries"), stream.log.iter().take(count));
-    begin_field(reply, "groups").array(stream.groups().len());
+    reply_entries(write_field_name(reply, "entries"), stream.log.iter().take(count));
+    write_field_name(reply, "groups").array(stream.groups().len());
     for (name, group) in stream.groups() {
         reply.map(7);
-        begin_field(reply, "name").bulk(name);
+        write_field_name(reply, "name").bulk(name);
         describe_group_progress(reply, group, &stream.log);
-        begin_field(reply, "pel-count").count(group.pending_len());
-        begin_field(reply, "pending").array(group.pending_len().min(count));
+        write_field_name(reply, "pel-count").count(group.pending_len());
+        write_field_name(reply, "pending").array(group.pending_len().min(count));
         for (id, pending) in group.pending_from(Id::MIN).take(count) {
             reply.array(4);
             reply.bulk(id.text().as_bytes());
@@ -149,7 +149,7 @@ fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: us
             reply.integer(pending.delivered_ms as i64);
             reply.integer(pending.deliveries as i64);
         }
-        begin_field(reply, "consumers").array(group.consumers_len());
+        write_field_name(reply, "consumers").array(group.consumers_len());
         for consumer in group.consumers() {
             describe_consumer_fully(reply, group, consumer, count);
         }
@@ -158,11 +158,11 @@ fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: us
 
 fn describe_consumer_fully(reply: &mut ReplyWriter<'_>, group: &Group, consumer: &Consumer, count: usize) {
     reply.map(5);
-    begin_field(reply, "name").bulk(consumer.name());
-    begin_field(reply, "seen-time").integer(consumer.seen_ms as i64);
-    begin_field(reply, "active-time").integer(consumer.active_ms.map_or(-1, |active_ms| active_ms as i64));
-    begin_field(reply, "pel-count").count(consumer.pending_len());
-    begin_field(reply, "pending").array(consumer.pending_len().min(count));
+    write_field_name(reply, "name").bulk(consumer.name());
+    write_field_name(reply, "seen-time").integer(consumer.seen_ms as i64);
+    write_field_name(reply, "active-time").integer(consumer.active_ms.map_or(-1, |active_ms| active_ms as i64));
+    write_field_name(reply, "pel-count").count(consumer.pending_len());
+    write_field_name(reply, "pending").array(consumer.pending_len().min(count));
     for (id, pending) in consumer.pending_from(Id::MIN).take(count).filter_map(|id| Some((id, group.pending(id)?))) {
         reply.array(3);
         reply.bulk(id.text().as_bytes());

@@ -43,7 +43,7 @@ pub(super) const HANDLERS: HandlerList = &[
 /// Records a change of the stream's consumer groups or counters, and publishes the keyspace event. Clients that watch
 /// the key or are blocked on it are not notified.
 fn note_metadata_change(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, event: &str) {
-    ctx.ks.count_changes(key, 1);
+    ctx.ks.record_silent_changes(key, 1);
     ctx.ks.publish_event(key, EventClass::STREAM, event);
 }
 

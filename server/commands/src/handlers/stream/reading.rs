@@ -155,7 +155,7 @@ impl<'a> ReadRequest<'a> {
         while at < args.len() && request.keys.is_empty() {
             let behind = args.len() - at - 1;
             if args.is(at, "block") && behind > 0 {
-                request.timeout_ms = Some(timeout::integer_timeout_ms(args, at + 1, now_ms)?);
+                request.timeout_ms = Some(timeout::parse_integer_timeout_ms(args, at + 1, now_ms)?);
                 at += 2;
             } else if args.is(at, "count") && behind > 0 {
                 // 0 means no limit.
@@ -245,7 +245,7 @@ impl<'a> ReadRequest<'a> {
             note_metadata_change(ctx, key, "xgroup-createconsumer");
         }
         if read.has_changed {
-            ctx.ks.count_changes(key, 1);
+            ctx.ks.record_silent_changes(key, 1);
             let mut digits = itoa::Buffer::new();
             let count = digits.format(read.entries).as_bytes();
             let mut words: Vec<&[u8]> = vec![b"XREADGROUP", b"GROUP", self.group, self.consumer, b"COUNT", count];

@@ -43,7 +43,7 @@ fn increment_by(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, increment: i64) -> Comma
     let key = ctx.key(args, 1);
     let mut sum = increment;
     let mut text = itoa::Buffer::new();
-    ctx.ks.map_string(&key, |old| -> Result<_, CommandError> {
+    ctx.ks.update_string(&key, |old| -> Result<_, CommandError> {
         if let Some(old) = old {
             let old = number::parse_i64(old).ok_or(CommandError::NotInteger)?;
             sum = old.checked_add(increment).ok_or(CommandError::coded("ERR increment or decrement would overflow"))?;
@@ -59,7 +59,7 @@ fn increment_by(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, increment: i64) -> Comma
 pub(super) fn incrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let mut text = Vec::new();
-    ctx.ks.map_string(&key, |old| -> Result<_, CommandError> {
+    ctx.ks.update_string(&key, |old| -> Result<_, CommandError> {
         let old = match old {
             Some(old) => LongDouble::parse(old).ok_or(CommandError::NotFloat)?,
             None => LongDouble::ZERO,
@@ -94,7 +94,7 @@ pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     };
     if let Some(sum) = sum {
         let text = sum.text();
-        ctx.ks.map_string(&key, |_| Ok::<_, CommandError>(&text))?;
+        ctx.ks.update_string(&key, |_| Ok::<_, CommandError>(&text))?;
         ctx.notify_changed(&key, EventClass::STRING, if is_float { "incrbyfloat" } else { "incrby" });
         ctx.ks.record_effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);
         if let Some(expiry) = expiry {

@@ -74,7 +74,7 @@ pub(super) fn peek_string<'k>(ks: &'k Keyspace<'_>, key: &Key<'_>) -> Result<Opt
 ///
 /// # Errors
 /// The string would be longer than `proto-max-bulk-len` allows.
-pub(super) fn checked_len(settings: &Settings, offset: usize, len: usize) -> Result<usize, CommandError> {
+pub(super) fn checked_string_len(settings: &Settings, offset: usize, len: usize) -> Result<usize, CommandError> {
     offset
         .checked_add(len)
         .filter(|&total| total <= settings.bulk_len_max)
@@ -185,7 +185,7 @@ fn setrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.count(old_len);
         return Ok(());
     }
-    let end = checked_len(ctx.settings, offset, part.len())?;
+    let end = checked_string_len(ctx.settings, offset, part.len())?;
     if end > old_len {
         ctx.lengthen_string(&key, old_len, end)?;
     }
@@ -207,7 +207,7 @@ fn append(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             tail.len()
         }
         Some(old_len) => {
-            let total = checked_len(ctx.settings, old_len, tail.len())?;
+            let total = checked_string_len(ctx.settings, old_len, tail.len())?;
             ctx.lengthen_string(&key, old_len, total)?;
             if let Some(target) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(old_len..)) {
                 target.copy_from_slice(tail);

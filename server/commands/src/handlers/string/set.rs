@@ -74,7 +74,7 @@ pub(super) fn store_with_options(
                 SetCondition::Absent if ctx.ks.may_be_loading(key) => ctx.jittered_deadline_ms(key, expiry),
                 _ => ctx.deadline_ms(expiry),
             };
-            put_with_deadline(ctx, key, args, index, deadline_ms, adds);
+            store_with_deadline(ctx, key, args, index, deadline_ms, adds);
         }
         None if options.ttl == TtlOption::Keep => store(ctx, key, args, index, Ttl::Keep, adds),
         None => store(ctx, key, args, index, Ttl::Clear, adds),
@@ -133,7 +133,7 @@ fn set_with_ttl(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
     let key = ctx.key(args, 1);
     let expiry = Expiry::parse_positive(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
     let deadline_ms = ctx.deadline_ms_for_set_command(&key, args.len_of(3), expiry);
-    put_with_deadline(ctx, &key, args, 3, deadline_ms, false);
+    store_with_deadline(ctx, &key, args, 3, deadline_ms, false);
     ctx.reply.ok();
     Ok(())
 }
@@ -148,7 +148,7 @@ pub(super) fn getset(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Whether NX may write the key: it is missing, or the shield has told a client to reload its expiring value.
 pub(super) fn is_absent_for_nx(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> bool {
-    let is_absent = !ctx.ks.exists(key) || ctx.ks.is_shielding() && ctx.ks.is_being_replaced(key);
+    let is_absent = !ctx.ks.exists(key) || ctx.ks.is_shielding() && ctx.ks.is_being_reloaded(key);
     if !is_absent && ctx.ks.is_shielding() {
         ctx.ks.note_existence_shown(key);
     }
@@ -217,7 +217,7 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
 }
 
 /// As [`store`] with a deadline. If the deadline has passed, deletes the key instead.
-fn put_with_deadline(
+fn store_with_deadline(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
     args: &Args<'_>,

@@ -32,7 +32,7 @@ const MEMBERS_PER_EFFECT: usize = 512;
 /// Bytes that RESP adds to a member in a reply.
 const REPLY_BYTES_PER_MEMBER: usize = 8;
 /// ZRANDMEMBER with a negative count checks the size of its reply in advance only above this many members.
-const REPLY_SIZE_CHECK_THRESHOLD: usize = 4096;
+const REPLY_SIZE_CHECK_ABOVE_MEMBERS: usize = 4096;
 
 /// The handlers of this command family, by command name.
 pub(super) const HANDLERS: HandlerList = &[
@@ -128,7 +128,7 @@ impl AddOptions {
 
     /// Whether the options allow a change from the present score, if there is one, to `score`.
     #[inline]
-    fn allow_score_change(self, current: Option<f64>, score: f64) -> bool {
+    fn allows_score_change(self, current: Option<f64>, score: f64) -> bool {
         match current {
             None => !self.contains(Self::XX),
             Some(_) if self.contains(Self::NX) => false,
@@ -192,7 +192,7 @@ pub(super) fn add_members<'m>(
     if let Some(mut set) = zset_to_add_to(ctx.ks, key, options)? {
         for (score, member) in entries {
             let outcome =
-                set.upsert(member, limits, |current| options.allow_score_change(current, score).then_some(score));
+                set.upsert(member, limits, |current| options.allows_score_change(current, score).then_some(score));
             match outcome {
                 Upserted::Added => added += 1,
                 Upserted::Updated { .. } => updated += 1,
@@ -221,7 +221,7 @@ fn increment_score(
     if let Some(mut set) = zset_to_add_to(ctx.ks, key, options)? {
         outcome = set.upsert(member, limits, |current| {
             let score = current.map_or(amount, |current| current + amount);
-            sum = options.allow_score_change(current, score).then_some(score);
+            sum = options.allows_score_change(current, score).then_some(score);
             sum
         });
     }
@@ -371,7 +371,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     // Check the reply's size first: a negative count repeats members, so even a small set can give a huge reply.
-    if wanted > REPLY_SIZE_CHECK_THRESHOLD && !ctx.reply.has_room_for(estimated_reply_bytes(&set, wanted)) {
+    if wanted > REPLY_SIZE_CHECK_ABOVE_MEMBERS && !ctx.reply.has_room_for(estimated_reply_bytes(&set, wanted)) {
         return Err(CommandError::coded("ERR value is out of range"));
     }
     let picked = (0..wanted).map(|_| set.random(ctx.rng).unwrap_or_default());

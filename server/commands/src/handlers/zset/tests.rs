@@ -84,7 +84,7 @@ fn replica_has_the_same_sets_as_its_owner() {
 
 #[test]
 fn options_decide_which_scores_are_taken() {
-    let admits = |options: AddOptions, current, score| options.allow_score_change(current, score);
+    let admits = |options: AddOptions, current, score| options.allows_score_change(current, score);
     assert!(admits(AddOptions::NX, None, 1.0) && !admits(AddOptions::NX, Some(1.0), 2.0));
     assert!(!admits(AddOptions::XX, None, 1.0) && admits(AddOptions::XX, Some(1.0), 2.0));
     assert!(admits(AddOptions::GT, Some(1.0), 2.0) && !admits(AddOptions::GT, Some(1.0), 1.0));

@@ -184,7 +184,7 @@ impl Channels {
     }
 
     /// Sends a message to the subscribers of a shard channel. Returns the number of receivers.
-    pub fn publish_to_shard(&self, channel: &[u8], message: &[u8]) -> usize {
+    pub fn publish_to_shard_channel(&self, channel: &[u8], message: &[u8]) -> usize {
         self.send(&self.shard, channel, |_| true, |reply| write_message(reply, "smessage", channel, message))
     }
 

@@ -137,7 +137,7 @@ impl Credentials {
 
     /// Subscribes to changes of the keys that are derived from the cluster's secrets.
     #[must_use]
-    pub(crate) fn watch_keys(&self) -> watch::Receiver<ClusterKeyring> {
+    pub(crate) fn subscribe_to_keyring(&self) -> watch::Receiver<ClusterKeyring> {
         self.keys.subscribe()
     }
 

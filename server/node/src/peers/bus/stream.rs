@@ -177,7 +177,7 @@ impl Cipher {
         }
         let room = buf.remaining();
         self.drain_plaintext_into(buf);
-        if record::first_complete(&self.received).is_some() {
+        if record::first_complete_record(&self.received).is_some() {
             let received = std::mem::take(&mut self.received);
             let used = self.decrypt_records(&received, buf, room)?;
             self.received.extend_from_slice(&received[used..]);
@@ -231,7 +231,7 @@ impl Cipher {
     /// consumed. `room` is the free space that `buf` had when the read began.
     fn decrypt_records(&mut self, sealed: &[u8], buf: &mut ReadBuf<'_>, room: usize) -> io::Result<usize> {
         let mut used = 0;
-        while let Some(record) = record::first_complete(&sealed[used..]) {
+        while let Some(record) = record::first_complete_record(&sealed[used..]) {
             let is_empty = buf.remaining() == room;
             let opened = if record::payload_len(record) <= buf.remaining() {
                 let into = buf.initialize_unfilled_to(record.len().min(buf.remaining()));

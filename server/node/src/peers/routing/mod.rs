@@ -61,7 +61,7 @@ const ROUTE_PARKED: u32 = 1;
 const ROUTE_OWNER_DEAD: u32 = 2;
 const ROUTE_PEER_BASE: u32 = 3;
 /// This bit of an encoded route is set if this node is an in-sync replica of the slot.
-const HAS_REPLICA_BIT: u32 = 1 << 31;
+const IS_REPLICA_BIT: u32 = 1 << 31;
 
 /// The routes of all slots, and the peers that they refer to.
 ///
@@ -103,7 +103,7 @@ impl Routing {
     #[inline]
     #[must_use]
     pub fn route(&self, slot: u16) -> Route {
-        match self.words[usize::from(slot)].load(Ordering::Relaxed) & !HAS_REPLICA_BIT {
+        match self.words[usize::from(slot)].load(Ordering::Relaxed) & !IS_REPLICA_BIT {
             ROUTE_MINE => Route::Mine,
             ROUTE_PARKED => Route::Parked,
             ROUTE_OWNER_DEAD if self.refuses_writes() => Route::Down,
@@ -117,14 +117,14 @@ impl Routing {
     #[inline]
     #[must_use]
     pub fn is_mine(&self, slot: u16) -> bool {
-        self.words[usize::from(slot)].load(Ordering::Relaxed) & !HAS_REPLICA_BIT == ROUTE_MINE
+        self.words[usize::from(slot)].load(Ordering::Relaxed) & !IS_REPLICA_BIT == ROUTE_MINE
     }
 
     /// Whether this node is an in-sync replica of the slot.
     #[inline]
     #[must_use]
     pub fn is_replica(&self, slot: u16) -> bool {
-        self.words[usize::from(slot)].load(Ordering::Relaxed) & HAS_REPLICA_BIT != 0
+        self.words[usize::from(slot)].load(Ordering::Relaxed) & IS_REPLICA_BIT != 0
     }
 
     /// Changes a slot's route. Pass [`Route::Down`] if the slot's owner is dead. While failover is allowed, `route`
@@ -137,12 +137,12 @@ impl Routing {
             Route::Down => ROUTE_OWNER_DEAD,
             Route::Peer(PeerIndex(index)) => ROUTE_PEER_BASE + u32::from(index),
         };
-        self.words[usize::from(slot)].store(word | if is_replica { HAS_REPLICA_BIT } else { 0 }, Ordering::Relaxed);
+        self.words[usize::from(slot)].store(word | if is_replica { IS_REPLICA_BIT } else { 0 }, Ordering::Relaxed);
     }
 
     /// Records that this node has no complete replica of the slot any more. The caller holds the slot's shard.
-    pub fn forget_replica(&self, slot: u16) {
-        self.words[usize::from(slot)].fetch_and(!HAS_REPLICA_BIT, Ordering::Relaxed);
+    pub fn clear_is_replica(&self, slot: u16) {
+        self.words[usize::from(slot)].fetch_and(!IS_REPLICA_BIT, Ordering::Relaxed);
     }
 
     /// Whether this node rejects writes and does not take over slots: `partition-policy` is `majority`, and it has no

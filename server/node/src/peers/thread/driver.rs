@@ -144,7 +144,7 @@ impl Driver {
     }
 
     pub(super) async fn run(mut self) {
-        let mut keys = self.credentials.watch_keys();
+        let mut keys = self.credentials.subscribe_to_keyring();
         // Force one update of the secrets that encrypt datagrams: they may have changed before this subscription.
         keys.mark_changed();
         if self.sealer.is_none() {
@@ -217,7 +217,7 @@ impl Driver {
 
     fn update_datagram_secrets(&mut self) {
         if let Some(sealer) = &mut self.sealer {
-            sealer.set_secrets(self.credentials.watch_keys().borrow().all());
+            sealer.set_secrets(self.credentials.subscribe_to_keyring().borrow().all());
         }
     }
 

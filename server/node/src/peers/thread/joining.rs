@@ -19,7 +19,7 @@ use rondache_protocol::{
     },
     slot::WholeDatabases,
 };
-use rondache_system::secret::secret_u64;
+use rondache_system::secret::secure_random_u64;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
@@ -64,7 +64,7 @@ pub(super) struct JoinResult {
 
 /// Starts a new cluster with this node alone.
 fn start_new_cluster(whole_databases: WholeDatabases) -> JoinResult {
-    let facts = ClusterFacts { id: ClusterId(fastrand::u128(..)), hash_seed: secret_u64(), whole_databases };
+    let facts = ClusterFacts { id: ClusterId(fastrand::u128(..)), hash_seed: secure_random_u64(), whole_databases };
     JoinResult {
         facts,
         datagram_key: DatagramKey::random(),

@@ -80,7 +80,7 @@ impl Backlog {
 
     /// Whether a stream that holds `own` bytes must overflow: the backlog is over its limit, and that stream holds at
     /// least the average. `excused` bytes do not count towards the limit.
-    fn is_exceeded_by(&self, own: usize, excused: usize) -> bool {
+    fn must_stream_overflow(&self, own: usize, excused: usize) -> bool {
         let bytes = self.bytes();
         (1..bytes.saturating_sub(excused)).contains(&self.bytes_max.load(Ordering::Relaxed))
             && own * self.streams.load(Ordering::Relaxed) >= bytes
@@ -546,7 +546,7 @@ impl SendBuffer {
     fn is_over_limit(&self) -> bool {
         // Allow twice the longest record, because a frame's capacity may be twice its length.
         self.unacked_bytes + self.open.len() > self.unacked_bytes_max + self.record_len_max
-            || self.counted_bytes > 0 && self.backlog.is_exceeded_by(self.counted_bytes, 2 * self.record_len_max)
+            || self.counted_bytes > 0 && self.backlog.must_stream_overflow(self.counted_bytes, 2 * self.record_len_max)
     }
 
     /// Sets this stream's share of the node's backlog. Less than a full frame counts as 0, so that a stream that keeps
@@ -574,13 +574,13 @@ impl SendBuffer {
             let large = std::mem::take(&mut self.open);
             self.open.extend_from_slice(&large[..from]);
             self.record_len_max = self.record_len_max.max(large.len() - from);
-            self.append_parts(now_ms, &large[from..]);
+            self.append_split_record(now_ms, &large[from..]);
         }
         self.next
     }
 
     /// Appends a record that is too large for one frame, in parts of one frame each.
-    fn append_parts(&mut self, now_ms: u64, record: &[u8]) {
+    fn append_split_record(&mut self, now_ms: u64, record: &[u8]) {
         let mut rest = record;
         while !rest.is_empty() {
             let (piece, behind) = rest.split_at(rest.len().min(PART_LEN_MAX));

@@ -80,17 +80,17 @@ impl Hash {
     pub fn len(&self, now_ms: u64) -> usize {
         match &self.0 {
             Repr::Packed(packed) => packed.len(),
-            Repr::Table(table) => table.total_len() - table.expired_len(now_ms),
+            Repr::Table(table) => table.len_including_expired() - table.expired_len(now_ms),
         }
     }
 
     /// Number of fields in memory, including expired ones. A key is deleted when this reaches zero.
     #[must_use]
     #[inline]
-    pub fn total_len(&self) -> usize {
+    pub fn len_including_expired(&self) -> usize {
         match &self.0 {
             Repr::Packed(packed) => packed.len(),
-            Repr::Table(table) => table.total_len(),
+            Repr::Table(table) => table.len_including_expired(),
         }
     }
 
@@ -151,7 +151,7 @@ impl Hash {
     /// Converts to a table if necessary.
     fn become_table(&mut self) -> &mut FieldTable {
         if !matches!(self.0, Repr::Table(_)) {
-            let mut table = FieldTable::with_capacity(self.total_len() + 1);
+            let mut table = FieldTable::with_capacity(self.len_including_expired() + 1);
             for (field, value) in self.iter(0) {
                 table.insert(field, value, false, 0);
             }
@@ -190,13 +190,13 @@ impl Hash {
             Repr::Table(table) => (None, Some(table)),
         };
         let packed = packed.into_iter().flatten().skip(from).map(|(field, value)| (field, value, None));
-        let indexes = from..table.map_or(0, |table| table.total_len());
+        let indexes = from..table.map_or(0, |table| table.len_including_expired());
         packed.chain(indexes.filter_map(move |index| table?.at_with_deadline(index)))
     }
 
     /// A random field that has not expired, with its value.
     pub fn random(&self, rng: &mut fastrand::Rng, now_ms: u64) -> Option<FieldValue<'_>> {
-        let total = self.total_len();
+        let total = self.len_including_expired();
         if total == 0 {
             return None;
         }
@@ -217,7 +217,7 @@ impl Hash {
         let len = self.len(now_ms);
         let indexes = random_distinct_indexes(rng, len, count);
         match &self.0 {
-            Repr::Table(table) if len == table.total_len() => {
+            Repr::Table(table) if len == table.len_including_expired() => {
                 indexes.into_iter().filter_map(|index| table.live_pair_at(index, now_ms)).collect()
             }
             _ => {
@@ -297,11 +297,11 @@ impl Hash {
 
     /// Removes a field if it has expired, and returns it.
     pub fn take_if_expired(&mut self, field: &[u8], now_ms: u64) -> Option<ByteStr> {
-        let len_before = self.total_len();
+        let len_before = self.len_including_expired();
         if !self.contains(field, now_ms) {
             self.remove(field, now_ms);
         }
-        (self.total_len() < len_before).then(|| ByteStr::new(field))
+        (self.len_including_expired() < len_before).then(|| ByteStr::new(field))
     }
 
     /// The earliest deadline of any field (Unix time in ms), passed or not.
@@ -378,7 +378,7 @@ impl Flatten for Hash {
 /// Hashes are equal if they have the same fields, values and deadlines, whatever their encoding.
 impl PartialEq for Hash {
     fn eq(&self, other: &Self) -> bool {
-        self.total_len() == other.total_len()
+        self.len_including_expired() == other.len_including_expired()
             && self.deadline_count() == other.deadline_count()
             && self.iter_with_deadlines().all(|(field, value, deadline_ms)| {
                 let deadline = deadline_ms.map_or(FieldDeadline::Unset, FieldDeadline::At);
@@ -416,7 +416,7 @@ impl<'a> Iterator for HashIter<'a> {
         match &mut self.0 {
             HashIterState::Packed(packed) => packed.next(),
             HashIterState::Table { table, next, now_ms } => {
-                while *next < table.total_len() {
+                while *next < table.len_including_expired() {
                     *next += 1;
                     if let Some(pair) = table.live_pair_at(*next - 1, *now_ms) {
                         return Some(pair);

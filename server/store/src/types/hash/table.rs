@@ -18,12 +18,12 @@ impl FieldTable {
 
     /// Number of fields, expired ones included.
     #[inline]
-    pub(super) fn total_len(&self) -> usize {
+    pub(super) fn len_including_expired(&self) -> usize {
         self.table.len()
     }
 
     pub(super) fn largest_heap_block(&self) -> Option<&[u8]> {
-        let pairs = (0..self.total_len()).filter_map(|index| self.table.at(index));
+        let pairs = (0..self.len_including_expired()).filter_map(|index| self.table.at(index));
         let blocks =
             pairs.filter_map(|pair| if let Repr::Heap { bytes, .. } = &pair.0 { Some(&**bytes) } else { None });
         blocks.max_by_key(|block| block.len())

@@ -110,7 +110,7 @@ fn assert_matches_model(hash: &Hash, model: &Model, now_ms: u64, rng: &mut fastr
         .map(|(field, (value, _))| (&field[..], &value[..]))
         .collect();
     assert_eq!(hash.iter(now_ms).collect::<HashMap<_, _>>(), live);
-    assert_eq!((hash.len(now_ms), hash.total_len()), (live.len(), model.len()));
+    assert_eq!((hash.len(now_ms), hash.len_including_expired()), (live.len(), model.len()));
     assert_eq!(hash.earliest_deadline(), model.values().filter_map(|(_, deadline)| *deadline).min());
     for (field, (value, deadline)) in model {
         let value = Some(&value[..]).filter(|_| is_live(*deadline, now_ms));
@@ -169,9 +169,9 @@ fn a_field_is_hidden_from_the_millisecond_of_its_deadline_on() {
     assert!(hash.set_deadline(b"f0", 100, 0));
     assert_eq!(hash.get(b"f0", 99), Some(&b"v"[..]));
     assert_eq!(hash.get(b"f0", 100), None);
-    assert_eq!((hash.len(100), hash.total_len()), (1, 2));
+    assert_eq!((hash.len(100), hash.len_including_expired()), (1, 2));
     assert_eq!(hash.take_expired(100, 10), [ByteStr::new(b"f0")]);
-    assert_eq!((hash.total_len(), hash.deadline_count()), (1, 0));
+    assert_eq!((hash.len_including_expired(), hash.deadline_count()), (1, 0));
 }
 
 #[test]

@@ -12,7 +12,7 @@ mod tests;
 
 use index::HashIndex;
 
-use super::{bytestr::ByteStr, hashing::MemberHash};
+use super::{bytestr::ByteStr, hashing::MemberHasher};
 
 /// A probe distance this long indicates a hash-flooding attack. Among a billion ordinary members the longest is a few
 /// hundred.
@@ -43,7 +43,7 @@ impl Entry for ByteStr {
 pub(crate) struct IndexedTable<E> {
     slots: SegmentedVec<E>,
     index: HashIndex,
-    hash: MemberHash,
+    hash: MemberHasher,
 }
 
 /// The result of a removal.
@@ -73,7 +73,7 @@ impl<E: Entry> IndexedTable<E> {
     /// An empty table that takes `capacity` entries without growing its index.
     #[must_use]
     pub(crate) fn with_capacity(capacity: usize) -> Self {
-        Self { slots: SegmentedVec::new(), index: HashIndex::with_capacity(capacity), hash: MemberHash::default() }
+        Self { slots: SegmentedVec::new(), index: HashIndex::with_capacity(capacity), hash: MemberHasher::default() }
     }
 
     /// Number of entries.
@@ -136,7 +136,7 @@ impl<E: Entry> IndexedTable<E> {
         debug_assert_eq!(entry.key(), key);
         let passed = self.index.insert(fragment, index as u32);
         self.slots.push(entry);
-        if passed > PROBE_DISTANCE_MAX && self.hash == MemberHash::Fast {
+        if passed > PROBE_DISTANCE_MAX && self.hash == MemberHasher::Fast {
             self.switch_to_siphash();
         }
         (index, true)
@@ -145,7 +145,7 @@ impl<E: Entry> IndexedTable<E> {
     /// Rebuilds the index with a hash function whose collisions cannot be chosen.
     #[cold]
     fn switch_to_siphash(&mut self) {
-        self.hash = MemberHash::Strong;
+        self.hash = MemberHasher::Strong;
         let mut index = HashIndex::with_capacity(self.len());
         for (slot, entry) in (0..).zip(self.slots.iter()) {
             index.insert(self.hash_fragment_of(entry.key()), slot);

@@ -167,7 +167,7 @@ fn colliding_members_do_not_slow_down_searches() {
             compared
         });
         assert!(compared.max() < Some(10));
-        assert_eq!(table.hash, MemberHash::Strong);
+        assert_eq!(table.hash, MemberHasher::Strong);
         for (number, member) in (0..).zip(&members) {
             assert_eq!(table.find(member).and_then(|at| table.at(at)).map(|entry| entry.value), Some(number));
             assert_eq!(table.swap_remove(member).map(|removed| removed.entry.value), Some(number));
@@ -182,7 +182,7 @@ fn ordinary_members_keep_the_fast_hash() {
         let key = number.to_string();
         table.find_or_insert_with(key.as_bytes(), || ByteStr::from(key.as_bytes()));
     }
-    assert_eq!(table.hash, MemberHash::Fast);
+    assert_eq!(table.hash, MemberHasher::Fast);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! the bytes has the same digits in reverse order, so that it can be read backwards in the same way.
 
 /// The maximum number of bytes of a length: ten 7-bit digits hold any `usize`.
-const LEN_DIGITS_MAX: usize = 10;
+const VARINT_LEN_MAX: usize = 10;
 
 /// Number of base-128 digits of a length.
 #[inline]
@@ -79,7 +79,7 @@ pub(super) fn split_last(data: &[u8]) -> Option<(&[u8], &[u8])> {
 #[cold]
 fn read_len<'a>(bytes: impl Iterator<Item = &'a u8>) -> Option<(usize, usize)> {
     let mut len = 0_usize;
-    for (at, byte) in bytes.take(LEN_DIGITS_MAX).enumerate() {
+    for (at, byte) in bytes.take(VARINT_LEN_MAX).enumerate() {
         len |= usize::from(byte & 0x7f).checked_shl(7 * at as u32)?;
         if byte & 0x80 == 0 {
             return Some((at + 1, len));

@@ -199,7 +199,7 @@ impl Group {
 
     /// Advances the group to `id`, the next entry of `log`, which is being delivered.
     pub fn advance(&mut self, log: &Log, id: Id) {
-        self.entries_read = log.advanced_entries_read(self.entries_read, self.last_id, id);
+        self.entries_read = log.entries_read_after_delivery(self.entries_read, self.last_id, id);
         self.last_id = id;
     }
 

@@ -275,7 +275,7 @@ impl Log {
 
     /// A consumer group's new `entries-read` after it reads `id`. `before` is its previous id, `read` its old counter.
     #[must_use]
-    pub(super) fn advanced_entries_read(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
+    pub(super) fn entries_read_after_delivery(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
         // Adding 1 is right only if no entry between `before` and `id` was trimmed or deleted.
         let is_trimmed = self.first_entry_id().is_none_or(|first| before < first);
         match read {

@@ -14,7 +14,7 @@ use super::compact::CompactZSet;
 use super::iter::entries_from;
 use super::range::ScoreRange;
 use super::tree::{ScorePosition, ScoredId, Tree};
-use crate::types::{bytestr::ByteStr, hashing::MemberHash};
+use crate::types::{bytestr::ByteStr, hashing::MemberHasher};
 
 /// The vector of members doubles up to this length. Beyond it, it grows by a quarter, to leave less memory unused.
 const CAPACITY_DOUBLING_LEN_MAX: usize = 4096;
@@ -45,7 +45,7 @@ pub(super) struct IndexedZSet {
     slots: Vec<MemberSlot>,
     /// One table, or [`INDEX_PARTS`].
     index: SmallVec<[HashTable<u32>; 1]>,
-    hash: MemberHash,
+    hash: MemberHasher,
     tree: Tree,
     /// Heap bytes of the members that are too long to be stored in their slots.
     member_heap_bytes: usize,
@@ -58,7 +58,7 @@ impl IndexedZSet {
         let mut indexed = Self {
             slots: Vec::with_capacity(capacity),
             index: smallvec![HashTable::with_capacity(capacity)],
-            hash: MemberHash::default(),
+            hash: MemberHasher::default(),
             tree: Tree::new(),
             member_heap_bytes: 0,
         };
@@ -105,7 +105,7 @@ impl IndexedZSet {
     }
 
     /// The hash of the member in a slot, for rebuilding the index.
-    fn slot_id_hasher(slots: &[MemberSlot], hash: MemberHash) -> impl Fn(&u32) -> u64 {
+    fn slot_id_hasher(slots: &[MemberSlot], hash: MemberHasher) -> impl Fn(&u32) -> u64 {
         move |&id| hash.hash_member(slots[id as usize].member.as_bytes())
     }
 
@@ -147,8 +147,8 @@ impl IndexedZSet {
             }
             (Some(_), _) => Upserted::Unchanged,
             (None, _) => {
-                if compared > HASH_COLLISIONS_MAX && self.hash == MemberHash::Fast {
-                    self.hash = MemberHash::Strong;
+                if compared > HASH_COLLISIONS_MAX && self.hash == MemberHasher::Fast {
+                    self.hash = MemberHasher::Strong;
                     self.rebuild_index();
                     hash = self.hash.hash_member(member);
                 }

@@ -193,8 +193,8 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             .node
             .clients
             .get(id)
-            .filter(|client| client.unblock_remotely(with_error))
-            .inspect(|client| ending.wait_for_client(client))
+            .filter(|client| client.request_remote_unblock(with_error))
+            .inspect(|client| ending.add_client_to_await(client))
             .is_some();
     ending.reply_when_unblocked(ctx, TimeoutReply::Count(is_unblocked.into()));
     Ok(())
@@ -216,7 +216,7 @@ impl RemoteUnblocks {
         Self { guard: Arc::new(ended.clone().drop_guard()), ended }
     }
 
-    fn wait_for_client(&self, client: &Client) {
+    fn add_client_to_await(&self, client: &Client) {
         client.hold_during_remote_wait(&self.guard);
     }
 
@@ -328,7 +328,7 @@ fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.session.modes.closes = true;
         } else {
             client.mailbox.close(CloseReason::Killed);
-            ending.wait_for_client(&client);
+            ending.add_client_to_await(&client);
         }
     }
     match args.len() {

@@ -138,8 +138,8 @@ impl Tracking {
         Box::new(TrackingState { tracker, caching: false, prefixes: all })
     }
 
-    /// Ends tracking for a connection. [`Tracking::tidy`] removes its id from the table later. Until then writes keep
-    /// updating the table, so that its entries are still correct if the client enables tracking again.
+    /// Ends tracking for a connection. [`Tracking::run_housekeeping`] removes its id from the table later. Until then
+    /// writes keep updating the table, so that its entries are still correct if the client enables tracking again.
     pub(crate) fn disable(&self, state: &TrackingState) {
         let client = &state.tracker.client;
         {
@@ -160,7 +160,7 @@ impl Tracking {
 
     /// Records a read if `reader` is a client of this node. Otherwise reports it to all nodes with tracking clients, so
     /// that the client's entry node records it. The key's shard must be locked.
-    pub fn report_read(&self, reader: GlobalClientId, key: &[u8]) {
+    pub fn record_or_forward_read(&self, reader: GlobalClientId, key: &[u8]) {
         if !self.record_read_if_local_client(reader, key) {
             self.subscribed_nodes.send(Invalidation::ReadBy(reader, key));
         }
@@ -299,7 +299,7 @@ impl Tracking {
 
     /// Housekeeping: sends pending BCAST invalidations, and trims the table to `tracking-table-max-keys`. Removes the
     /// ids of clients that no longer track. Turns off the store's tracking checks when no client or node needs them.
-    pub fn tidy(&self) {
+    pub fn run_housekeeping(&self) {
         self.flush_bcast_invalidations();
         self.trim_table(KEYS_TRIMMED_PER_TICK);
         if self.has_stale_ids.swap(false, Ordering::Relaxed) {
