@@ -64,7 +64,7 @@ pub fn request_with_timeout(command: u16, args: &Args<'_>, timeout_ms: Option<u6
 /// Re-encodes a blocking request with another timeout. Returns `None` if the request is invalid.
 pub fn reencode_with_timeout(request: &[u8], timeout_ms: u64) -> Option<Vec<u8>> {
     let mut ranges = Vec::new();
-    let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
+    let parsed = RequestParser::new(RequestLimits::for_accepted_requests()).next(request, 0, &mut ranges);
     let Ok(ParseStep::Request { .. }) = parsed else { return None };
     let args = Args::new(request, &ranges);
     Some(request_with_timeout(command::lookup(args.get(0))?, &args, Some(timeout_ms)))

@@ -306,7 +306,7 @@ impl<'e> EntryNode<'e> {
         // a watch that aborts EXEC. A retry of a transaction that has already run still gets its stored reply.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
         session.update_is_plain();
-        let mut parser = RequestParser::new(RequestLimits::default());
+        let mut parser = RequestParser::new(RequestLimits::for_accepted_requests());
         let mut replies = std::mem::take(&mut remote.replies);
         let mut from = replies.len();
         let requests = remote.requests.get(range).unwrap_or_default();

@@ -226,7 +226,7 @@ impl LinkServer {
             blocked: None,
             waiting: HashMap::new(),
             late: Arc::default(),
-            parser: RequestParser::new(RequestLimits::default()),
+            parser: RequestParser::new(RequestLimits::for_accepted_requests()),
         }
     }
 

@@ -1,6 +1,9 @@
 //! Replicas as clients see them: writes that wait for acknowledgements, reads from replicas, and writes that need a
 //! quorum.
 
+use rondache_config::parameters;
+use rondache_protocol::resp::request::RequestLimits;
+
 use super::formed::FormedCluster;
 
 fn require_one_write_ack(settings: &mut rondache_server::Settings) {
@@ -78,6 +81,23 @@ fn wait_returns_the_present_count_at_its_timeout() {
         client.expect("+OK\r\n:1\r\n$1\r\n1\r\n");
         assert!(client.query_line("WAIT 1 -1").starts_with("-ERR timeout is negative"));
     }
+}
+
+#[test]
+#[ignore = ".ci/ignored large"]
+fn longest_accepted_value_is_forwarded_and_replicated() {
+    let formed = FormedCluster::start(2, |settings| {
+        parameters::lookup("proto-max-bulk-len").unwrap().set(settings, "2gb").unwrap();
+        (settings.query_buffer_len_max, settings.cluster.request_deadline_ms) = (1 << 31, 60_000);
+        settings.cluster.suspicion_ms = 60_000;
+    });
+    let (mut client, key) = (formed.connect(1), formed.key_with_owner_and_replica(0, 1));
+    let len = RequestLimits::BULK_LEN_CEILING;
+    client.transport().set_read_timeout(Some(10 * rondache_test_kit::TEST_TIMEOUT)).unwrap();
+    let reply = client.query(&["SET", &key, &"v".repeat(len)]).unwrap();
+    assert!(reply.as_error().is_none(), "{reply:?}");
+    client.assert_reply(&format!("WAIT 1 0|STRLEN {key}"), &format!(":1|:{len}|"));
+    assert!(client.query_line(&format!("APPEND {key} v")).contains("proto-max-bulk-len"));
 }
 
 #[test]

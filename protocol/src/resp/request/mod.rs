@@ -43,6 +43,16 @@ pub struct RequestLimits {
 }
 
 impl RequestLimits {
+    /// The highest `bulk_len_max` that a node uses. Such a value and its key fit into the largest replication record,
+    /// which has 1 GiB.
+    pub const BULK_LEN_CEILING: usize = 1000 * 1024 * 1024;
+
+    /// The limits for parsing a request again that its entry node has accepted, under whichever setting.
+    #[must_use]
+    pub fn for_accepted_requests() -> Self {
+        Self { bulk_len_max: Self::BULK_LEN_CEILING, ..Self::default() }
+    }
+
     /// The limits before authentication: enough for `HELLO … AUTH … SETNAME …`.
     #[must_use]
     pub const fn unauthenticated() -> Self {

@@ -236,7 +236,7 @@ impl Batch {
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
         let mut trailing_reads_offset = other.map_or(from, |other| other.end as usize);
         if is_full {
-            let (mut parser, mut args) = (RequestParser::new(RequestLimits::default()), Vec::new());
+            let (mut parser, mut args) = (RequestParser::new(RequestLimits::for_accepted_requests()), Vec::new());
             while let Ok(ParseStep::Request { end, .. }) = parser.next(buf, at, &mut args) {
                 let name = (!args.is_empty()).then(|| Args::new(buf, &args).get(0));
                 if !name.and_then(rondache_protocol::command::lookup).is_some_and(is_read) {

@@ -1,5 +1,6 @@
 //! Parameters of sockets, clients and threads.
 
+use rondache_protocol::resp::request::RequestLimits;
 use rondache_store::DATABASES;
 
 use super::{Parameter, ValueFormat, texts};
@@ -171,8 +172,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "proto-max-bulk-len",
         ValueFormat::Size { min: REQUEST_LIMIT_BYTES_MIN },
         |s| s.bulk_len_max as i64,
-        |s, bytes| s.bulk_len_max = bytes as usize,
-        "The longest argument of a request, and the longest string.",
+        |s, bytes| s.bulk_len_max = RequestLimits::BULK_LEN_CEILING.min(bytes as usize),
+        "The longest argument of a request, and the longest string. A value above 1000mb counts as 1000mb.",
     ),
     Parameter::number(
         "client-query-buffer-limit",

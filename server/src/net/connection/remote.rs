@@ -179,7 +179,7 @@ impl Connection {
         let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.batch_mut(key)) else { return false };
         // Parse only the first request: a command that may block is alone in its batch.
         let (request, mut ranges) = (remote.requests.as_slice(), Vec::new());
-        let parsed = RequestParser::new(RequestLimits::default()).next(request, 0, &mut ranges);
+        let parsed = RequestParser::new(RequestLimits::for_accepted_requests()).next(request, 0, &mut ranges);
         let args =
             if let Kind::FirstReady(waiting) = &remote.kind { waiting.args() } else { Args::new(request, &ranges) };
         let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
