@@ -154,6 +154,8 @@ pub(super) fn connection_refusal(node: &Node, peer: IpAddr) -> Option<&'static s
 fn set_options(socket: &Socket, keepalive_s: u64) {
     // If an option cannot be set, as with a Unix socket, serve the client anyway.
     let _ = socket.set_tcp_nodelay(true);
+    // Linux refuses a longer time, and would use its default.
+    let keepalive_s = keepalive_s.min(32_767);
     if keepalive_s > 0 {
         let keepalive = TcpKeepalive::new()
             .with_time(Duration::from_secs(keepalive_s))

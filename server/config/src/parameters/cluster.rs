@@ -8,9 +8,13 @@ use crate::{
     secret_file::SecretFile,
 };
 
-/// The largest value that `replicas` and `write-acks` accept. It is above `REPLICAS_MAX`, so that every configuration of
-/// version 0.1 starts.
+/// The largest value that `replicas` accepts. It is above `REPLICAS_MAX`, so that every configuration of 0.1 starts.
 const ACCEPTED_REPLICAS_MAX: i64 = 16;
+/// The shortest `suspicion-timeout`. A gap of half of it between two heartbeats counts as a freeze, and heartbeats come
+/// every 100 ms.
+const SUSPICION_MS_MIN: i64 = 300;
+/// The longest `probe-interval` and `suspicion-timeout`: a year, so that their multiples cannot overflow.
+const GOSSIP_TIMER_MS_MAX: i64 = 365 * 24 * 3600 * 1000;
 
 impl ClusterSettings {
     /// Sets `cluster-secret` from the file's first line, and `cluster-second-secret` from its optional second line.
@@ -218,7 +222,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .cluster_wide(),
     Parameter::number(
         "write-acks",
-        ValueFormat::Integer { min: 0, max: ACCEPTED_REPLICAS_MAX },
+        ValueFormat::Integer { min: 0, max: REPLICAS_MAX as i64 },
         |s| s.cluster.write_acks as i64,
         |s, count| s.cluster.write_acks = count as usize,
         "The number of replicas that must have a write before the client gets its reply. 0: writes are replicated in \
@@ -273,7 +277,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .cluster_wide(),
     Parameter::number(
         "probe-interval",
-        ValueFormat::Duration { min_ms: texts::TIMEOUT_MS_MIN, max_ms: i64::MAX },
+        ValueFormat::Duration { min_ms: texts::TIMEOUT_MS_MIN, max_ms: GOSSIP_TIMER_MS_MAX },
         |s| s.cluster.probe_interval_ms as i64,
         |s, ms| s.cluster.probe_interval_ms = ms as u64,
         "The time between two probes of other members.",
@@ -281,7 +285,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .startup_only(),
     Parameter::number(
         "suspicion-timeout",
-        ValueFormat::Duration { min_ms: texts::TIMEOUT_MS_MIN, max_ms: i64::MAX },
+        ValueFormat::Duration { min_ms: SUSPICION_MS_MIN, max_ms: GOSSIP_TIMER_MS_MAX },
         |s| s.cluster.suspicion_ms as i64,
         |s, ms| s.cluster.suspicion_ms = ms as u64,
         "How long a member that missed a probe has to reply before it counts as dead. Longer in large clusters.",

@@ -20,6 +20,10 @@ const EVICTION_POLICY_NAMES: [&str; EvictionPolicy::ALL_WITH_NAMES.len()] = {
 };
 
 fn read_keep_setting(text: &str) -> Result<EvictionExemptions, String> {
+    // The setting must fit into the catalog, together with the users and rules.
+    if text.len() > 64 * 1024 {
+        return Err("it is longer than 64kb".to_owned());
+    }
     let mut keep = EvictionExemptions::default();
     for word in text.split_ascii_whitespace() {
         if word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b',')) {

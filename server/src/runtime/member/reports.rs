@@ -109,7 +109,7 @@ impl Reports {
     /// Free bytes that the other members would have left if the fullest member died. Negative if they lack memory.
     /// `None` if the node is alone, a member has no limit, or a report is missing.
     pub(super) fn headroom_bytes(&self, view: &View) -> Option<i64> {
-        let mut free = 0;
+        let mut free: i64 = 0;
         let mut fullest: Option<(u64, u64)> = None;
         for member in view.live() {
             let (report, _) = self.latest.get(&member.info.identity)?;
@@ -117,9 +117,11 @@ impl Reports {
                 return None;
             }
             let left = report.memory_bytes_max.saturating_sub(report.memory_bytes);
-            free += left.cast_signed();
+            free = free.saturating_add_unsigned(left);
             fullest = fullest.max(Some((report.memory_bytes, left)));
         }
-        fullest.filter(|_| view.live().count() > 1).map(|(used, left)| free - left.cast_signed() - used.cast_signed())
+        fullest
+            .filter(|_| view.live().count() > 1)
+            .map(|(used, left)| free.saturating_sub_unsigned(left.saturating_add(used)))
     }
 }
