@@ -486,8 +486,8 @@ fn play_restart_while_isolated(world: &mut World) {
     world.hosts_without_clients.clear();
 }
 
-/// Simulates a new owner that sends one record to a replica, and dies before any other node learns of it. The replica's
-/// epoch is raised directly, because random faults never kill an owner within that millisecond.
+/// Simulates a new owner that announces its epoch to one replica, and dies before any other node learns of that epoch.
+/// Random faults never hit so short a window, so this raises the replica's epoch directly.
 fn play_lost_ownership_claim(world: &mut World) {
     let slot = world.random.u16(..world.options.slots);
     let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());

@@ -384,8 +384,8 @@ impl BucketArray {
         } else if self.replaced.is_empty() {
             self.replaced = old;
         } else {
-            // This is at least the second resize since the array's address was stored in the `TablePrefetchHint`.
-            // Prefetching threads know only the array in `replaced`, so `old` can be freed.
+            // The `TablePrefetchHint` was not updated after an earlier resize, so it may still point to `replaced`,
+            // which must stay. It never pointed to `old`, so `old` need not be kept.
             free_after_epoch(old);
         }
     }

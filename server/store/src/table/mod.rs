@@ -33,7 +33,7 @@ pub struct Table {
     parts: Option<Box<Parts>>,
     /// The array of an undivided table. It is empty while the table is divided.
     single: BucketArray,
-    /// The number of entries beyond which the table is divided.
+    /// The number of entries beyond which `single` is divided into `PARTS` arrays. `usize::MAX`: never.
     undivided_len_max: usize,
 }
 

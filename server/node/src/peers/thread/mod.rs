@@ -67,8 +67,8 @@ const INBOUND_CHANNEL_CAPACITY: usize = 256;
 const CONTROL_CHANNEL_CAPACITY: usize = 4096;
 /// Commands that may wait for the driver. Beyond that, the sender waits.
 const COMMAND_CHANNEL_CAPACITY: usize = 64;
-/// The most queued reports that a member's address refuses connections. Further ones are dropped, which is harmless
-/// because they are repeated.
+/// The capacity of the channel for reports that a member's address refuses connections. Further reports are dropped,
+/// which is harmless because they are repeated.
 const ABSENT_MEMBER_CHANNEL_CAPACITY: usize = 64;
 /// Bytes of datagrams that the system buffers while the thread is busy.
 const UDP_BUFFER_LEN: usize = 1024 * 1024;

@@ -188,8 +188,8 @@ pub(crate) fn write_i64(out: &mut Vec<u8>, value: i64) {
 
 /// Appends a score as replies print it: the shortest digits that parse to the same double.
 ///
-/// Whole numbers up to 2⁶² are printed as integers. Others get an exponent (`1e+20`) where that is shorter. Infinities
-/// are `inf` and `-inf`, negative zero is `-0`.
+/// Whole numbers up to 2⁶² are printed as integers. Very large and very small numbers get an exponent: `0.000001`, but
+/// `1e-7` and `1e+20`. Infinities are `inf` and `-inf`, negative zero is `-0`.
 pub fn write_f64(out: &mut Vec<u8>, value: f64) {
     if value.is_nan() {
         out.extend_from_slice(b"nan");
