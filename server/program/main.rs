@@ -196,7 +196,8 @@ fn print_new_secret() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs an import or export. The first signal stops it. A continuous transfer copies the pending changes first.
+/// Runs an import or export. The first SIGTERM or SIGINT stops it. A continuous transfer still copies the pending
+/// changes before it stops.
 fn run_transfer(transfer: &cli::transfer::Transfer) -> Result<(), Box<dyn Error>> {
     let is_stopped = Arc::new(AtomicBool::new(false));
     let stop = is_stopped.clone();

@@ -26,7 +26,8 @@ pub const SENT_CHANGES_MAX: usize = 16 * 1024;
 pub const ALL_DATABASES: u8 = u8::MAX;
 
 /// The `hash` of a [`Kind::Flush`] that really deleted every key. A flush with any other hash only means "unknown keys
-/// changed". A node that merges the latter keeps its lists, sets, sorted sets and streams, which may be queues.
+/// changed". A node that learns of such an unspecific flush from another node keeps its lists, sets, sorted sets and
+/// streams, because they may be queues.
 pub const FULL_FLUSH_HASH: u64 = 1;
 
 /// The latest epochs of a slot's data, each with the count of effects at which it began. The present one comes first.
@@ -55,11 +56,11 @@ impl EpochHistory {
 pub enum Kind {
     /// The key expired or was evicted.
     Lapse,
-    /// A client changed the key by an increment, a push or a longer TTL. After a partition, such a change does not make
-    /// the other side delete its value.
+    /// A client changed the key by an increment, a push or a longer TTL. If that happens on one side of a partition,
+    /// the other side's value of the key does not count as stale when the partition ends.
     Touch,
-    /// A client shortened the key's TTL, or tried to delete or change a missing key. Even if that changed nothing on
-    /// this node, the other side of a partition may still have the key, and its value is now stale.
+    /// A client tried to delete or change a missing key or field, or shortened a TTL. This is recorded even if no value
+    /// changed here: the other side of a partition may still have the key, and its value is now stale.
     Absent,
     /// A client replaced or deleted a part of the key, such as a field.
     Edit,
@@ -84,8 +85,9 @@ pub struct Change {
     pub hash: u64,
     /// The sequence number, within the slot, of the change's first effect.
     pub seq: u64,
-    /// How long ago the change was made. Ages need no synchronised clocks. Network delay makes the sender's changes
-    /// seem more recent, which at worst deletes a key that could have stayed.
+    /// How long ago the change was made. Unlike timestamps, ages need no synchronised clocks. An age omits the time on
+    /// the network, so a received change may wrongly seem newer than the receiver's own write of the key. At worst the
+    /// receiver then deletes a key that could have stayed.
     pub age_ms: u32,
     /// The key's database.
     pub db: u8,
@@ -107,8 +109,9 @@ pub struct ChangeList {
 }
 
 impl ChangeList {
-    /// The list that a node keeps after it has dropped the slot's data: only the changes that outdate values. It is
-    /// marked as incomplete, so that no owner sends only the differing keys to a node that has none.
+    /// The list that a node keeps after it has dropped the slot's data: only the changes that outdate values. The list
+    /// is marked as incomplete. Otherwise an owner would assume that the node still has the data, and send it only the
+    /// keys that differ.
     #[must_use]
     pub fn without_data(&self) -> Self {
         let changes = self.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()).collect();
@@ -179,8 +182,8 @@ impl ChangeList {
 pub struct OutdatedKeys {
     /// The age in ms of the losing owner's latest change, by database and key hash. The hash is `None` for a flush.
     theirs: HashMap<(u8, Option<u64>), u32>,
-    /// As `theirs`, but only for the changes that also outdate a list, set, sorted set or stream. Such a key may be a
-    /// queue, so it is not deleted for a `Kind::Edit`, or for a flush that only means "unknown keys changed".
+    /// As `theirs`, but used for lists, sets, sorted sets and streams. These may be queues, so fewer changes delete
+    /// them: this map omits `Kind::Edit`, and flushes that only mean "unknown keys changed".
     of_any_type: HashMap<(u8, Option<u64>), u32>,
     /// How many ms ago the winning owner last replaced or deleted each key.
     mine: HashMap<(u8, Option<u64>), u32>,

@@ -57,10 +57,10 @@ impl WriteId {
     /// Returns the `number` for the request whose counter is `counts.start`. The other requests in `counts` have the
     /// following numbers.
     ///
-    /// The number also tells owners and replicas which stored replies they may forget. If its top byte is `w`, a
-    /// request whose counter is at least 2^w below this one's will never be retried. `w` is computed from `settled`,
-    /// the counter of the oldest request that may still be retried. An id with `w` = 0 lets no reply be forgotten, and
-    /// no later id lets its own reply be forgotten.
+    /// The number's top byte, `w`, tells owners and replicas which stored replies they may forget. Suppose the counter
+    /// is 100 and `w` is 4. Then requests up to 84 (100 - 2^4) will never be retried. `w` is chosen so that 2^w reaches
+    /// back to `settled`, the counter of the oldest request that may still be retried. `w` = 0 turns this off: such an
+    /// id lets no reply be forgotten, and no later id lets its reply be forgotten.
     pub fn number_with_retry_window(counts: std::ops::Range<u64>, settled: u64) -> u64 {
         let window = counts.end.saturating_sub(settled).max(1).ilog2() + 1;
         u64::from(window) << Self::COUNT_BITS | counts.start

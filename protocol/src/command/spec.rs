@@ -187,7 +187,7 @@ impl CommandSpec {
         self
     }
 
-    /// Marks a command that runs other commands. Call it after [`flags`](Self::flags).
+    /// Marks a command that runs other commands. Call it after [`flags`](Self::flags), which overwrites all flags.
     pub(crate) const fn runs_commands(mut self) -> Self {
         self.flags = self.flags.union(Flags::RUNS_COMMANDS);
         // As in Valkey, `+@read` allows no script.
@@ -204,7 +204,7 @@ impl CommandSpec {
         self
     }
 
-    /// Marks a command with subcommands that write. Call it after [`flags`](Self::flags).
+    /// Marks a command with subcommands that write. Call it after [`flags`](Self::flags), which overwrites all flags.
     pub(crate) const fn contains_writes(mut self) -> Self {
         self.flags = self.flags.union(Flags::CONTAINS_WRITES).union(Flags::WRITE);
         self
@@ -228,7 +228,8 @@ impl CommandSpec {
         self
     }
 
-    /// Sets the databases, if they are not just the selected one. Call it after [`keys`](Self::keys).
+    /// Sets the databases that the command uses, if that is not just the selected one. Call it after
+    /// [`keys`](Self::keys), which overwrites `single_key`.
     pub(crate) const fn databases(mut self, databases: DatabaseArgs) -> Self {
         self.databases = databases;
         // Do not treat it as a single-key command: in the other database the same key name may have another slot.

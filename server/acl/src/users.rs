@@ -242,8 +242,8 @@ impl Users {
         has_plain_login && open == User::unrestricted(DEFAULT_USER)
     }
 
-    /// The value of the setting `user`: a line with name and rules for each user. Omits the default user if
-    /// `requirepass` covers it.
+    /// The value of the setting `user`: a line with name and rules for each user. Omits the default user if the setting
+    /// `requirepass` describes that user completely.
     #[must_use]
     pub fn to_config_lines(&self) -> String {
         let described = self.iter().filter(|user| &*user.name != DEFAULT_USER || !self.default_fits_requirepass());

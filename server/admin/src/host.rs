@@ -32,7 +32,7 @@ pub(crate) async fn check_host_header(State(node): State<Arc<Node>>, request: Re
     }
 }
 
-/// Whether the value of a `Host` header names this node and cannot be the name of a foreign web page.
+/// Whether the value of a `Host` header is a name of this node that an attacker's web page cannot use as its own.
 fn is_allowed_host(host: &[u8], settings: &Settings) -> bool {
     let Ok(host) = std::str::from_utf8(host) else { return false };
     let name = without_port(host).trim_end_matches('.').to_ascii_lowercase();

@@ -105,8 +105,8 @@ pub struct Offer {
     pub served: Option<NodeRun>,
     /// Whether the run in `served` ended without a quorum, while other members may have been serving.
     pub was_cut_off: bool,
-    /// If this node's last stop was planned: the members that kept running, or stopped together with it. One of them
-    /// may have the cluster's keys.
+    /// If this node's last stop was planned: the members that kept running, or stopped together with it. A restart may
+    /// have to wait for these members, because one of them may have a snapshot of the cluster's keys.
     pub stayed: Vec<NodeRun>,
     /// The node's snapshot.
     pub snapshot: Option<SnapshotHeader>,
@@ -126,7 +126,8 @@ pub enum RestartMessage {
     /// The sender knows an owner for every slot. It still reports its last run, which may show that snapshots are
     /// outdated.
     Opened(Box<Offer>),
-    /// The snapshots that the cluster has loaded were outdated, so all strings and hashes have to be deleted.
+    /// The snapshots that the cluster has loaded were outdated. The receiver must delete its strings and hashes, except
+    /// those in whole databases.
     Outdated,
 }
 

@@ -358,7 +358,7 @@ impl Settings {
     /// Sets the password of the default user, which clients without a user name log in with. Empty: none is needed.
     ///
     /// # Errors
-    /// There are too many rules.
+    /// The users' ACL rules would exceed their length limit.
     pub fn set_password(&mut self, password: &str) -> Result<(), UsersError> {
         Arc::make_mut(&mut self.users).set_default_password(password)
     }

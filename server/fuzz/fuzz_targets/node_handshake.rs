@@ -22,8 +22,8 @@ fn dialer() -> Dialer {
     Dialer::new(local(1), Purpose::Ask, None)
 }
 
-/// Builds a frame from `message`: one byte for the kind, then the payload. The checksum is left out, because an
-/// attacker can compute it.
+/// Builds a frame from `message`: one byte for the kind, then the payload. This bypasses the frame's checksum, which is
+/// no protection: an attacker can compute a valid one.
 fn frame_of(message: &[u8]) -> Frame<'_> {
     let (&kind, payload) = message.split_first().unwrap_or((&0, &[]));
     Frame { kind, flags: 0, payload }

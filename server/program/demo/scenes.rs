@@ -210,7 +210,8 @@ impl DemoCluster {
         for key in (0..VALUES_PER_SCENE).map(|number| format!("page:{number}")) {
             client.query(&["SET", &key, &page, "EX", &ttl])?;
             if let Value::Integer(ttl_ms) = client.query(&["PTTL", &key])? {
-                // Jitter takes off at most 10 %. Clamp to that, so that a delayed PTTL adds no extra bar to the chart.
+                // Jitter shortens a TTL by at most 10 %. A lower result only means that PTTL ran late. Round it up to
+                // 90 % of the TTL, so that the chart gets no extra bar.
                 let ttl_s = ((ttl_ms - 1) / 1000).max(PAGE_TTL_S / 10 * 9);
                 *bars.entry(ttl_s / TTL_BUCKET_WIDTH_S * TTL_BUCKET_WIDTH_S).or_default() += 1;
             }

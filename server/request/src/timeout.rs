@@ -76,8 +76,8 @@ pub(crate) fn timeout_text(spec: &CommandSpec, timeout_ms: Option<u64>) -> Strin
     }
 }
 
-/// The reply of a blocked command at its timeout. A failed login, CLIENT KILL and CLIENT UNBLOCK also block, only to
-/// delay their reply.
+/// The reply of a blocked command at its timeout. A failed login, CLIENT KILL and CLIENT UNBLOCK wait for no key, but
+/// block to delay their reply. So their replies are listed here, too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutReply {
     /// RESP2 `*-1`, RESP3 `_`.

@@ -20,8 +20,8 @@ use rondache_protocol::command::Flags;
 use rondache_request::{args::OwnedArgs, error::CommandError};
 use serde::{Deserialize, Serialize};
 
-/// A kill from another node arrives twice: as a control message, and as a forwarded KILL command. The command still
-/// replies OK if the message has killed the script at most this long before.
+/// SCRIPT KILL or FUNCTION KILL at another node arrives here twice: as a control message, and as a forwarded command.
+/// So the command may find the script already killed. It still replies OK if that kill was at most this long ago.
 const KILL_COMMAND_LAG_MAX: Duration = Duration::from_secs(5);
 
 /// A script or a function.

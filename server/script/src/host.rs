@@ -184,8 +184,8 @@ pub(crate) fn optional_number_arg(lua: &Lua, args: &MultiValue, index: usize) ->
 /// The memory limit of an interpreter. A script that needs more fails.
 pub(crate) fn interpreter_bytes_max() -> usize {
     const SCRIPT_MEMORY_BYTES_MAX: u64 = 256 * 1024 * 1024;
-    /// A script may use a sixth of the container's memory. A node that is at its memory limit leaves a little more than
-    /// that free.
+    /// A script may use a sixth of the container's memory. A little more than a sixth is still free when the node has
+    /// filled its default `maxmemory`.
     const CONTAINER_MEMORY_DIVISOR: u64 = 6;
     rondache_system::os::container_memory_limit_bytes()
         .map_or(SCRIPT_MEMORY_BYTES_MAX, |bytes| SCRIPT_MEMORY_BYTES_MAX.min(bytes / CONTAINER_MEMORY_DIVISOR))
@@ -225,8 +225,9 @@ impl<'l> Budget<'l> {
         Self { lua, room: available_memory(lua), steps: 0 }
     }
 
-    /// Call this for each converted value. `buffered` is the output's length including that value. Fails if the script
-    /// was killed, or has no memory for twice `buffered`: the output is copied into the interpreter at the end.
+    /// Fails if the script was killed, or is short of memory. Call this for each converted value. `buffered` is the
+    /// output's length including that value. Twice that much memory must be free, because the finished output is copied
+    /// into the interpreter.
     pub(crate) fn check_limits(&mut self, buffered: usize) -> Result<(), Failure> {
         self.steps = self.steps.wrapping_add(1);
         if self.steps.is_multiple_of(STEPS_PER_CHECK) {

@@ -115,7 +115,7 @@ impl Script {
 
 /// The scripts that a node knows.
 ///
-/// Bound: `EVAL_SCRIPTS_MAX` scripts from EVAL. SCRIPT LOAD checks the memory of its scripts.
+/// Bound: `EVAL_SCRIPTS_MAX` scripts from EVAL. SCRIPT LOAD refuses new scripts beyond `code_bytes_max`.
 #[derive(Debug)]
 pub struct ScriptCache {
     /// An id that is unique in the process, which may run several nodes.
@@ -159,7 +159,7 @@ impl ScriptCache {
 
     /// Records an EVALSHA, and returns whether to send the script to the other nodes. A script from EVAL is sent at its
     /// first EVALSHA, so that the digest still works when a slot moves. Other nodes never drop such scripts, so at most
-    /// `EVAL_SCRIPTS_MAX` are sent. Toward that limit, a script counts once, plus once per 32 KiB of its text.
+    /// `EVAL_SCRIPTS_MAX` are sent. Each full 32 KiB of a script's text counts as one more script.
     #[inline]
     pub fn should_share_after_evalsha(&self, script: &Script) -> bool {
         !script.was_called_by_digest.load(Relaxed)

@@ -70,9 +70,9 @@ fn exceeds_idle_timeout(client: &Client, settings: &Settings, now_ms: u64) -> bo
 
 /// Closes the clients with the largest buffers, until the remaining clients use less than `maxmemory-clients`.
 ///
-/// `grown` is the client whose task calls this function. Near the container's memory limit it is closed too, if much
-/// output waits for it, because it can free its buffers at once. Any other closed client frees its memory only when its
-/// task runs, possibly after hundreds of other tasks.
+/// `grown` is the client whose task calls this function. Near the container's memory limit, `grown` is also closed if
+/// it has much unsent output. Closing `grown` frees memory at once, because its task is running. Any other closed
+/// client frees its memory only when its task runs, possibly after hundreds of other tasks.
 pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
     let bytes_max = node.settings.load().client_buffers_bytes_max();
     if bytes_max == 0 {

@@ -323,7 +323,7 @@ impl State {
     /// After an error, encodes the TLS alert for the client.
     fn encode_alert(&mut self) {
         while self.connection.wants_write() {
-            // Empty input is enough: rustls reads no record while it has messages to send.
+            // No input is needed to get the alert: rustls reads no record while it has messages to send.
             let status = self.connection.process_tls_records(&mut []);
             let Ok(ConnectionState::EncodeTlsData(mut message)) = status.state else { return };
             if append_handshake_message(&mut self.unsent, |room| message.encode(room)).is_err() {

@@ -123,8 +123,9 @@ impl<'e> EntryNode<'e> {
             worker.links.release_client_state(self.session.client.id);
         }
         let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
-        // Send the client's address and name if a request may enter the owner's slow log. Always send them for a client
-        // with a name: this node does not expect fast commands in that log, but the owner may log them.
+        // Send the client's address and name for the owner's slow log. To decide whether a request may enter that log,
+        // this node can only use its own settings. The owner may log more, so always send them if the client has a
+        // name.
         remote.client = (remote.may_enter_slow_log || !name.is_empty()).then_some((client.addr, name));
         if self.session.read_wait.is_over {
             remote.end_read_wait();
@@ -152,8 +153,9 @@ impl<'e> EntryNode<'e> {
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
             }
-            // Give up the parts of a split command that are addressed to dead nodes. Wait for the backoff first, and
-            // stop at the deadline: the command may address the same dead owner again at once, so this loop would spin.
+            // Give up the parts of a split command that are addressed to dead nodes. Do that only after the backoff,
+            // and only until the deadline. Otherwise this loop could spin: the next round of a command on all keys may
+            // address the same dead node again.
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
             if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
                 remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
@@ -248,7 +250,8 @@ impl<'e> EntryNode<'e> {
     /// commands.
     fn run_requests_locally(&mut self, key: RemoteBatchKey, local_indexes: &[usize], now: Instant) {
         let Some(mut remote) = self.worker.links.check_out_batch(key) else { return };
-        // If the process was frozen in the meantime, the node must first find out whether it still owns its slots.
+        // If the process was frozen while the requests waited, other nodes may have taken over its slots. Run nothing
+        // until the node has checked that it still owns them.
         let may_run = local_indexes.is_empty() || self.node.cluster.guard.may_run_requests(clock::boot_ms());
         let mut rest = if may_run { local_indexes } else { &[] };
         self.worker.runner.tools.scratch.clear();
@@ -303,7 +306,8 @@ impl<'e> EntryNode<'e> {
         let watch = self.session.watch.take_if(|_| request_options.is_watched);
         let is_unwatched = request_options.is_watched && watch.is_none();
         // If the client's WATCH was held by another node, this node may have missed changes of the watched keys. So use
-        // a watch that aborts EXEC. A retry of a transaction that has already run still gets its stored reply.
+        // a watch that aborts EXEC. That does not affect the retry of a transaction that has already run: it gets its
+        // stored reply.
         session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
         session.update_is_plain();
         let mut parser = RequestParser::new(RequestLimits::for_accepted_requests());
@@ -411,8 +415,8 @@ impl RemoteRequestCollector for RemoteBatch {
         let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
         let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
         let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
-        // A transaction whose WATCH is held on this node must end the batch. It runs later, and needs the session's
-        // WATCH until then, so no later command may run before it.
+        // If this node holds the client's WATCH, the transaction must be the last request of the batch. The transaction
+        // does not run at once, and still needs `session.watch` when it runs. So no later command may run before it.
         let keeps_watch = matches!(place, ExecutionTarget::Unit(_)) && session.watch.is_some();
         let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
         let is_last = is_blocking
@@ -425,8 +429,9 @@ impl RemoteRequestCollector for RemoteBatch {
                     | ExecutionTarget::Units
                     | ExecutionTarget::FirstReady
             );
-        // A request for one of this node's slots gets here only because it must not overtake an earlier split command.
-        // Leave it to the next batch, which runs it as an ordinary local request.
+        // A request for one of this node's own slots normally runs at once. It gets here only if it must not overtake
+        // an earlier command that was split over slots. Leave it to the next batch, which runs it as an ordinary local
+        // request.
         let is_local = matches!(place, ExecutionTarget::Owner(slot) | ExecutionTarget::Unit(slot)
             if !self.gathers.is_empty() && executor.node.cluster.routing.is_mine(slot));
         // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
@@ -439,10 +444,11 @@ impl RemoteRequestCollector for RemoteBatch {
         let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
             || matches!(place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
         let user = if runs_more { session.user_id() } else { 0 };
-        // Client-side caching: decide whether the owner must report which keys the request reads. That is needed for
-        // scripts, whose keys only the owner knows, and for blocking commands, which read at an unknown time. It is
-        // also needed with NOLOOP. Suppose the client pipelines `SET k` and `GET k`. This node records the GET before
-        // sending it. The SET's invalidation then removes that record, and NOLOOP hides it from the client.
+        // Client-side caching: normally this node records which keys a client reads. In three cases the owner must
+        // report them. Only the owner knows a script's keys. A blocking command reads at an unknown time. And with
+        // NOLOOP, suppose the client pipelines `SET k` and `GET k`. This node records the GET before sending it. The
+        // SET's invalidation then removes that record, but NOLOOP hides the invalidation from the client. So the client
+        // would cache `k`, and get no invalidation for later changes.
         let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
             let is_tracked = state.records_reads() && (runs_more || is_blocking || state.tracker.options.noloop);
             state.caching = false;
@@ -730,8 +736,8 @@ fn push_for_all_nodes(
 ) {
     let (owners, peers) = (slot_owning_peers(routing), routing.peers());
     let live = (0..).map(PeerIndex).zip(&*peers).filter(|(_, peer)| !peer.is_dead).map(|(at, _)| at);
-    // Include nodes without slots: they may have subscribers, and need all scripts before they get a slot. Their
-    // replies to scripting commands are ignored, because they may not have the catalog yet.
+    // Include nodes without slots: they may have subscribers, and need all scripts before they get a slot. Ignore their
+    // replies to scripting commands: such a node may not have received the cluster's scripts (the catalog) yet.
     let others = live.filter(|at| matches!(group, Group::PubSub | Group::Scripting) && !owners.contains(at));
     let targets = std::iter::once((Target::Here, new_request.is_silent))
         .chain(owners.iter().map(|at| (Target::Node(*at), false)))

@@ -73,8 +73,8 @@ pub(super) async fn reply_after_replica_acks(
         let _ = frame::encode(frames, kind::REPLY, 0, &payload, FRAME_LEN_MAX);
     });
     if writes.len() < count && node.hub.interest().is_tracking() {
-        // The frame also has reads, and invalidations of their keys may have overtaken this delayed reply. So
-        // invalidate everything that the entry node's clients have cached.
+        // The frame also has reads. An invalidation of their keys may have overtaken this delayed reply, and a client
+        // would then cache a stale value. So invalidate everything that the entry node's clients have cached.
         late.push_invalidation(Invalidation::All);
     }
 }

@@ -348,8 +348,8 @@ impl LinkServer {
         // anyway.
         if request_options.client != 0 {
             let before = self.waiting.insert(request_options.client, (ended.clone().drop_guard(), blocked.client_id()));
-            // Cancel the client's previous wait. Cancelling works by the client's id on this node, so skip it if the
-            // new wait has the same id: it would end the new wait. The id stays the same while the client watches keys.
+            // Cancel the client's previous wait, unless both waits have the same client id on this node. Cancelling
+            // works by that id, so it would end the new wait. The id stays the same while the client watches keys.
             self.cancel_blocked_client(before.filter(|(_, id)| *id != blocked.client_id()));
         }
         tokio::spawn(late::reply_when_unblocked(self.node.clone(), id, blocked, ended, self.late.clone()));
@@ -388,14 +388,15 @@ impl LinkServer {
         let session = own.as_deref_mut().unwrap_or(&mut self.session);
         session.adopt_request_options(request_options, group.first.origin);
         session.login.user = user;
-        // The client's WATCH is unknown here if its link broke or the slot has moved. Then make EXEC abort. A retry of
-        // a transaction that has already run still gets its stored reply.
+        // This node does not have the client's WATCH if the link broke or the slot has moved. Changes of the watched
+        // keys may have been missed, so make EXEC abort. That does not affect the retry of a transaction that has
+        // already run: it gets its stored reply.
         let is_unwatched = request_options.is_watched && session.watch.is_none();
         if is_unwatched {
             session.watch = Some(Watch::broken());
         } else if request_options.is_unit && !request_options.is_watched && session.watch.is_some() {
-            // The client has ended its WATCH earlier in this pipeline. Drop the watch now, or it could abort this
-            // transaction: the entry node sends RELEASE only after it has the replies.
+            // The client has ended its WATCH earlier in this pipeline, but the entry node reports that
+            // (`kind::RELEASE`) only after it has the replies. Drop the watch now, or it could abort this transaction.
             forget_watch(session, &mut self.node.keyspace());
         }
         let writer_id = session.client.id;

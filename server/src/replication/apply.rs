@@ -175,9 +175,9 @@ impl Applier {
         self.inbound.lock().applied
     }
 
-    /// Repeats the earlier refusals at the start of a connection, because the previous connection may have lost them.
-    /// In `acks` they must precede the applied position. The owner ignores a refusal if it has rebuilt that slot's
-    /// replica since.
+    /// Reports again which slots' records this replica has refused, because the previous connection may have lost these
+    /// reports. Call it at the start of a connection, before appending `Ack::Applied`, which would otherwise confirm
+    /// the refused writes. The owner ignores a refusal if it has rebuilt that slot's replica since.
     pub(crate) fn append_earlier_refusals(&self, acks: &mut Vec<u8>) {
         for (slot, SentRefusal { position, at, reason }) in &self.inbound.lock().refusals {
             put_ack(acks, &Ack::Refused { slot: *slot, position: *position, at: *at, reason: *reason });
@@ -311,8 +311,8 @@ impl FrameApplier<'_, '_, '_> {
                 self.update_slot_or_refuse(slot, at.epoch, |control| control.verify_digest(at, digest));
             }
             Record::Drop { slot, epoch } => {
-                // Only the slot's owner may drop a replica that the slot table lists. Other senders may drop only an
-                // unlisted one.
+                // The sender asks this node to stop replicating the slot. If the slot table lists this node as a
+                // replica, obey only the slot's owner.
                 let is_sender_owner = self.is_sender_owner(slot);
                 let routing = &self.replication.node.cluster.routing;
                 self.with_slot_control(slot, |control| {
@@ -454,7 +454,8 @@ impl FrameApplier<'_, '_, '_> {
             return Ok(());
         }
         let is_eviction = args.get(0) == EVICTION_EFFECT;
-        // A non-zero client id marks the effect as a client's write in the change list. Evictions get 0.
+        // The change list distinguishes clients' writes from evictions by the client id. So pass 0 for an eviction, and
+        // a dummy id of 1 for any other effect.
         ks.begin_command(CommandContext {
             now_ms: head.now_ms,
             client_id: u64::from(!is_eviction),

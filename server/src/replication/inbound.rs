@@ -73,8 +73,9 @@ impl Inbound {
         self.reset_if_dead_and_disconnected();
     }
 
-    /// Records that the replicas of the dead peer's slots get no more effects from this stream. The stream's state is
-    /// reset only once its connections have closed, because the peer may in fact be alive and begin new copies.
+    /// Records that the peer was declared dead, so the replicas that this stream has started count as having no stream.
+    /// The rest of the state is reset only once all connections have closed: the peer may in fact be alive, and begin
+    /// new slot copies.
     pub(super) fn on_peer_declared_dead(&mut self) {
         self.begun.values_mut().for_each(|begun| begun.session = None);
         self.is_peer_dead = true;

@@ -49,9 +49,9 @@ const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica applies records for at least this long before the other tasks of its worker get a turn.
 const TIME_SLICE_MIN: Duration = Duration::from_millis(1);
 
-/// How long the sender collects effects into one frame, if no client waits for them. This pays because sending a frame
-/// costs as much as twenty effects. The delay grows with `owners`, because each stream then gets fewer effects. It is 0
-/// in a small cluster, because a delay has a price: unsent effects are lost if their owner dies.
+/// How long the sender collects effects into one frame, if no client waits for them. Sending a frame costs as much as
+/// twenty effects. The more nodes own slots (`owners`), the fewer effects each stream gets, so the longer the delay. A
+/// small cluster has no delay, because unsent effects are lost if their owner dies.
 fn effect_batching_delay(owners: u32) -> Duration {
     const OWNERS_PER_DELAY_STEP: u32 = 5;
     const BATCHING_DELAY_STEP_MS: u32 = 2;
@@ -216,8 +216,8 @@ pub(crate) async fn receive(
             () = requests.wait_until_due() => {}
         }
         if requests.append_request_if_due(&replication.node, &mut payload) {
-            // After asking for evictions, end the time slice so that clients get served. Otherwise the streams would
-            // keep waking each other for further evictions.
+            // After asking for evictions, end the time slice so that clients get served. Each such request wakes the
+            // other incoming streams, which may ask for further evictions, and so keep the worker busy.
             turn.left = Duration::ZERO;
         }
         replication.node.memory.publish_thread_usage();

@@ -50,11 +50,11 @@ const SHARDS_SWEPT_PER_CHECK: u64 = 32;
 /// How many slots are compared with their replicas in each check. A round through all slots takes about a quarter of an
 /// hour, and longer on an idle or a large node.
 const SLOT_DIGESTS_PER_CHECK: u16 = 2;
-/// Computing a slot's digest reads all keys of its shard. To limit that cost, the mover then pauses its digests: for
-/// one periodic check per this many keys in the shard.
+/// Limits the cost of digests, each of which may read all keys of its slot's shard. After computing digests, the mover
+/// omits them in the next periodic checks: in one check per this many keys in the shard.
 const KEYS_PER_SKIPPED_DIGEST_CHECK: usize = 2048;
-/// The upper limit of `checks_to_skip`. A digest reads only a part of a huge shard, so the pause between two digests
-/// need not grow further with the shard's size.
+/// The upper limit of `checks_to_skip`. A digest skips a huge table, or reads only a part of it, so the pause between
+/// two digests need not grow further with the shard's size.
 const SKIPPED_DIGEST_CHECKS_MAX: usize = 100;
 
 /// The result of one attempt to send a chunk of a slot copy.
@@ -237,7 +237,8 @@ impl Mover {
         let siblings: Vec<_> = fills.lock().iter().copied().filter(is_sibling).collect();
         for (other, _) in siblings {
             let outgoing = self.replication.get_or_open_stream(to, other);
-            // Check the queue again under the shard's lock, which the coordinator also holds when it cancels a copy.
+            // The coordinator may have cancelled this copy meanwhile. It cancels under the shard's lock, so check the
+            // queue again under that lock.
             let is_new = node.store.with_slot_control(other, |control| {
                 fills.lock().contains(&(other, to)) && control.begin_fill(&outgoing, now_ms) == Some(true)
             });

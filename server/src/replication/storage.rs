@@ -25,8 +25,9 @@ use super::Replication;
 /// microseconds.
 const LOCK_TIMEOUT: Duration = Duration::from_micros(500);
 
-/// In a healthy cluster, a change stays in the change list for this long after the replicas have it. A member that is
-/// cut off may need the change later. Within this time gossip suspects that member, which stops the trimming.
+/// In a healthy cluster, a change stays in the change list for this long after the replicas have it. Suppose a member
+/// has just been cut off: it will need the change when it returns. Gossip suspects that member within this time, and
+/// from then on the list is not trimmed.
 const CHANGE_LIST_RETENTION_MS: u64 = 1_000;
 /// Change lists are trimmed only once the cluster has been healthy for this long. So a member that returns from a
 /// partition has time to request the lists.
@@ -99,7 +100,8 @@ impl NodeStorage {
         self.deferred_orders.is_empty()
     }
 
-    /// Carries out deferred orders whose shards are free now. Call it at least with every tick.
+    /// Retries the coordinator's orders that were deferred because their shard was locked. Call it on every tick, or
+    /// more often.
     pub(crate) fn retry_deferred(&mut self) {
         for (slot, orders) in std::mem::take(&mut self.deferred_orders) {
             self.execute_or_defer(slot, orders);
@@ -196,7 +198,8 @@ impl NodeStorage {
         for order in &orders {
             self.has_new_routes |= matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::Unpark);
             if matches!(order, Order::Own { .. } | Order::Follow { .. } | Order::List(_) | Order::Doubt(false)) {
-                // Clear the slot's "writes wait for replicas" flag. Writes that still lack replicas set it again.
+                // This order may have changed the slot's owner or replicas, so clear the slot's "writes wait for
+                // replicas" flag. Writes that still lack replicas set the flag again.
                 cluster.awaited.remove(slot);
             }
         }
@@ -204,7 +207,8 @@ impl NodeStorage {
 
     /// Changes the slot's state in the store. Returns `None` if the slot's shard stays locked.
     fn try_with_slot_control<R>(&self, slot: u16, change: impl FnOnce(&mut SlotControl<'_>) -> R) -> Option<R> {
-        // If orders are already deferred, do not wait: other shards may be locked, too, and the waits would add up.
+        // Do not wait for the lock if an order is already deferred. Many shards may be locked then, and the waits for
+        // them would add up.
         let patience = if self.deferred_orders.is_empty() { LOCK_TIMEOUT } else { Duration::ZERO };
         self.replication.node.store.try_with_slot_control(slot, Instant::now() + patience, change)
     }

@@ -15,7 +15,8 @@ use rondache_system::{clock, os};
 const TIME_SLICE: Duration = Duration::from_micros(500);
 /// The longest sleep before the compactor checks for work. Evictions wake it earlier.
 const IDLE_INTERVAL: Duration = Duration::from_millis(40);
-/// While blocks are moved or sampled, free pages are returned to the system at this interval.
+/// The interval at which free pages are returned to the system while the compactor moves memory blocks or samples
+/// strings.
 const PURGE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Starts the thread, which ends with the node.

@@ -94,7 +94,8 @@ impl ExpiryRounds {
         }
     }
 
-    /// Deletes expired keys for about `slice_len`. Then passes the shield's free leases to clients that wait for one.
+    /// Deletes expired keys for about `slice_len`. Then, for each shield rule whose `LOADS` limit allows another load,
+    /// offers a lease to clients that wait for one.
     fn run_time_slice(&mut self, node: &Node, slice_len: Duration) -> TimeSliceOutcome {
         let started = Instant::now();
         let settings = node.settings.load();

@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 /// The time between two looks at the cluster's status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval of the points in the console's charts. The key sample is compared with the real keys just as often.
+/// The interval of the points in the console's charts, and of the calls of `reconcile_sample_with_keys`.
 const CHART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts the admin thread. It ends when the node shuts down.

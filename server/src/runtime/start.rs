@@ -194,7 +194,8 @@ impl RunningNode {
             // join it to this one, and copy the keys.
             settings.cluster.secret = format!("{:x}{:x}", secure_random_u64(), secure_random_u64());
         }
-        // Load the TLS configuration again: it stores the settings, which now contain the bound ports.
+        // Load the TLS configuration again, now that the settings contain the bound ports. It keeps a copy of the TLS
+        // settings to detect changes, and would otherwise see these ports as a change.
         let tls = LoadedTlsConfig::load(&settings)?;
         limits::fit_maxclients_to_file_limit(&mut settings);
         log_differences_from_redis(&settings);
@@ -323,7 +324,8 @@ pub fn load_and_validate_settings(settings: &mut Settings) -> Result<Vec<Seed>, 
     load_users(settings)?;
     let seeds = settings.cluster.join.iter().map(|seed| seed.parse()).collect::<Result<Vec<Seed>, _>>()?;
     if !seeds.is_empty() {
-        // With a password a node needs a cluster secret, even if all seeds are on its own machine.
+        // Even for seeds on this machine, a node with a password needs a cluster secret. Otherwise anyone could join as
+        // a member, and read every key without the password.
         settings.check_peer_allowed(Ipv4Addr::LOCALHOST.into()).map_err(StartError::JoinWithoutSecret)?;
     } else if settings.cluster.nodes_expected > 1 {
         return Err(StartError::NoSeeds);

@@ -60,7 +60,8 @@ pub(super) enum Scenario {
     Restart,
     /// The cluster is cut into three or more sides, which meet again one by one. Meanwhile a node dies.
     Shattered,
-    /// As `Calm`, with the largest `replicas` that the settings accept, and with more nodes than a row can name.
+    /// As `Calm`, with the largest `replicas` that the settings accept, and with more nodes than fit into a row of the
+    /// slot table.
     FullRows,
 }
 
@@ -288,9 +289,9 @@ fn play_repeated_isolation(world: &mut World) {
 const CHANGE_LISTS_EMPTY_AFTER_MS: u64 = 7_000;
 
 fn play_stepwise_heal_with_crash(world: &mut World) {
-    // With two replicas, the check expects keys from before the partition to survive it and the crash. But a side that
-    // starts a slot without data treats every key in the other side's change list as changed during the partition. So
-    // first pause the clients until the change lists are empty.
+    // With two replicas, the check expects keys from before the partition to survive both the partition and the crash.
+    // But a side that starts a slot without data treats every key in the other side's change list as changed during the
+    // partition, so such a key may be lost. To avoid that, first pause the clients until the change lists are empty.
     if world.options.replicas > 1 {
         world.set_clients_running(false);
         world.run(CHANGE_LISTS_EMPTY_AFTER_MS);

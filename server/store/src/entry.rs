@@ -747,8 +747,8 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Whether the string stays uncompressed until it is replaced, because it was changed in place (APPEND, SETRANGE,
-    /// SETBIT …) or does not compress well. OBJECT ENCODING then reports `raw`. That does not reveal failed
-    /// compression, because every string that is long enough to be compressed reports `raw` anyway.
+    /// SETBIT …) or does not compress well. OBJECT ENCODING then reports `raw`. A client cannot tell from this that
+    /// compression has failed: every string that is long enough to be compressed reports `raw` anyway.
     #[must_use]
     pub fn is_raw(self) -> bool {
         self.flags() & RAW_ENCODING_FLAG != 0

@@ -14,7 +14,7 @@ const BUCKETS_PER_CHUNK: usize = 64;
 
 /// A position of [`Keyspace::scan`], which visits shard by shard, and within a shard in hash order.
 ///
-/// As a number it is 0 at the start and at the end, and never in between.
+/// As with Redis's cursors, the number 0 starts a scan and marks its end. No position in between is encoded as 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ShardCursor {
     shard: usize,
@@ -318,7 +318,8 @@ mod tests {
         ks.release();
     }
 
-    /// Keys with the same hash tag share a shard, so that its table grows and shrinks.
+    /// Gives every second key the same hash tag. That puts enough keys into one shard to make its table grow and
+    /// shrink.
     fn key_name(index: u16) -> String {
         if index.is_multiple_of(2) { format!("{{tag}}{index}") } else { format!("key{index}") }
     }

@@ -233,8 +233,8 @@ impl Shard {
         self.seed
     }
 
-    /// Resets the lower bounds of the deadlines, so that the next sweep examines all keys. Needed when this node
-    /// becomes the owner, because it has removed no expired keys before.
+    /// Resets the lower bounds of the deadlines, so that the next sweep examines all keys. Call it when this node
+    /// becomes a slot's owner. Earlier sweeps have skipped that slot's keys, so the bounds may not cover them.
     pub(crate) fn forget_deadline_bounds(&mut self) {
         for db in std::iter::once(&mut self.main).chain(self.others.iter_mut().flatten().map(|db| &mut **db)) {
             if db.volatile > 0 {
@@ -284,7 +284,8 @@ impl Shard {
         })
     }
 
-    /// Swaps two databases. Both must be spread over all slots, so that their keys stay in this shard.
+    /// Swaps two databases. Neither may be a whole database (all keys in one slot), because keys would then belong in
+    /// another shard.
     pub(crate) fn swap_dbs(&mut self, a: usize, b: usize) {
         let fresh = Db::new(self.database(a), self.seed, self.stagger);
         let of_a = std::mem::replace(self.db_mut(a), fresh);

@@ -64,7 +64,8 @@ impl SlotMask {
         ShardSlots(u16::from_le_bytes(self.0[index]))
     }
 
-    /// Removes the shard's slots that this node does not own, or has parked. Returns the shard's remaining slots.
+    /// Removes from the mask the shard's slots that are parked, or that this node does not own. Returns the shard's
+    /// remaining slots.
     pub(crate) fn retain_owned_in_shard(&mut self, index: usize, shard: &Shard) -> ShardSlots {
         self.0[index] = self.of_shard(index).intersection(shard.owned_slots()).0.to_le_bytes();
         self.of_shard(index)

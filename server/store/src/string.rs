@@ -15,7 +15,7 @@ use super::{
 /// A long string. Replies that are being sent share it.
 pub type SharedString = Arc<LongString>;
 
-/// A string is divided if its block would have more unused bytes than 1/32 of its length.
+/// A long string is split into pieces if a single allocation would leave more than 1/32 of the string's length unused.
 const TOLERATED_WASTE_DIVISOR: usize = 32;
 
 /// The rest of a long string is not divided into further pieces if it is shorter than this.

@@ -284,8 +284,8 @@ fn value_that_is_added_after_two_changes_is_in_doubt() {
     assert!(call::<i64>(&mut client, "TTL page:1") <= 9);
 }
 
-/// If two loads store different values, the shield treats the value as possibly outdated and has it reloaded. Only one
-/// of two pipelined GETs may then get nil. Otherwise there would be two loads again, and so on for ever.
+/// If two loads store different values, the shield treats the value as possibly outdated and has it reloaded. For that
+/// reload, only one of two pipelined GETs must get nil. Two nils would cause two loads again, and so on for ever.
 #[test]
 fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
     let (_node, mut client) = start_node_with_shield_rule("LEASE 1s");

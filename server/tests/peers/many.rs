@@ -166,7 +166,8 @@ fn info_counts_the_same_keys_as_dbsize() {
 fn any_node_reports_the_hot_keys_of_all_nodes() {
     let cluster = Cluster::start(3);
     let keys = [0, 1, 2].map(|owner| cluster.key_owned_by(owner, 0));
-    // The entry node merges the reads of the hotter key, so its owner sees only one of them.
+    // The entry node merges the 40 reads of the hotter key, so that key's owner sees only one. The report must still
+    // rank the key first.
     let reads = [vec![format!("STRLEN {}", keys[2]); 40], vec![format!("STRLEN {}", keys[1]); 8]].concat().join("|");
     keys.iter().for_each(|key| cluster.connect(0).assert_reply(&format!("SET {key} v"), "+OK|"));
     let (mut reader, mut operator) = (cluster.connect(1), cluster.connect(0));

@@ -40,7 +40,8 @@ fn forwarded_scripts_have_the_permissions_of_their_caller() {
     let key = formed.key_with_owner_and_replica(1, 0);
     let script = |name: &str| format!("EVAL return(redis.call('{name}',KEYS[1])) 1 {key}");
     let denied = "-ERR ACL failure in script: User app has no permissions to run the 'del' command";
-    // The test does not wait for the new user to reach the key's owner, so the first script may arrive there earlier.
+    // The test does not wait for the new user to reach the key's owner. So the first script may arrive at the owner
+    // before the user does.
     formed.connect(0).assert_reply("ACL SETUSER app on >secret ~* +eval +get +multi +exec", "+OK\r\n");
     let mut client = connect_as_app(&formed, 0);
     client.assert_reply(&script("get"), "$-1\r\n");

@@ -30,8 +30,9 @@ pub enum Status {
     /// No reply yet: another client is loading the value, or the command runs in steps and has not finished. Resend it
     /// soon.
     Pending = 8,
-    /// As `Done`, and the client now holds a lease to load the key. The entry node must stop the client's other reads
-    /// from waiting for loads by other clients. Otherwise they would delay this reply, and with it the client's load.
+    /// As `Done`, and the client now holds a lease to load the key. Its other reads in the batch may be waiting for
+    /// values that other clients load. The entry node must end these waits: they would hold back this reply, and the
+    /// client cannot start loading without it.
     Leased = 9,
 }
 

@@ -49,8 +49,8 @@ pub struct RequestOptions {
     /// The client's id, if the requests use state that the receiving node keeps for it, such as watched keys. Otherwise
     /// 0.
     pub client: u64,
-    /// The id under which the client holds a lease, if its read gets one. It replaces `client` for reads that need no
-    /// other state at the receiver. 0 if unused, or if `client` is set.
+    /// Identifies the client as the holder of a lease, in case its read gets one. Sent instead of `client` if the
+    /// receiver keeps no other state for the client. 0 if unused, or if `client` is set.
     pub reader: u64,
     /// Whether the reader can wait for a value that another client is loading.
     pub patience: LoadWaitMode,
@@ -67,7 +67,8 @@ mod flag {
     pub(super) const WATCHED: u8 = 1 << 4;
     pub(super) const READS_REPLICA: u8 = 1 << 5;
     pub(super) const NOLOOP: u8 = 1 << 6;
-    /// The group's client field holds `RequestOptions::reader << 2 | patience` instead of `RequestOptions::client`.
+    /// The group's client field holds `reader << 2 | patience`, two fields of `RequestOptions`, instead of its
+    /// `client`.
     pub(super) const READER: u8 = 1 << 7;
 
     /// The group begins with the id of a user. This bit is not in the flags byte but in the database byte, where the

@@ -47,7 +47,8 @@ impl RequestLimits {
     /// which has 1 GiB.
     pub const BULK_LEN_CEILING: usize = 1000 * 1024 * 1024;
 
-    /// The limits for parsing a request again that its entry node has accepted, under whichever setting.
+    /// The limits for parsing a request that its entry node has already accepted. They allow the longest possible
+    /// argument, because that node's `proto-max-bulk-len` may have been higher than the present one here.
     #[must_use]
     pub fn for_accepted_requests() -> Self {
         Self { bulk_len_max: Self::BULK_LEN_CEILING, ..Self::default() }
@@ -239,7 +240,7 @@ impl RequestParser {
     pub fn discard_parsed_part(&mut self, buf: &mut Vec<u8>) {
         let Cursor { pos: pos @ 1.., bulk_len, args_left, .. } = self.place else { return };
         let of_bulk = bulk_len.unwrap_or(0).min(buf.len().saturating_sub(pos));
-        // Keep one parsed byte, so that `pos` is 1. With `pos` 0 the parser would expect a new request.
+        // `pos` 0 would tell the parser that a new request begins. So keep one parsed byte, and set `pos` to 1.
         buf.drain(..buf.len().min(pos + of_bulk - 1));
         self.place = Cursor { pos: 1, scanned: 0, args_left, bulk_len: bulk_len.map(|len| len - of_bulk) };
         self.partial.clear();
@@ -416,9 +417,9 @@ impl RequestParser {
         }
     }
 
-    /// The offset of the first `wanted` at or after `pos`, if it has arrived. `inline_len_max` limits the line's
-    /// length, not the number of bytes that have arrived. So the result does not depend on how the stream was split
-    /// into reads.
+    /// The offset of the first `wanted` byte at or after `pos`, if it has arrived. Fails with `too_big` if the line is
+    /// longer than `inline_len_max`. Bytes after the line do not count, so the result does not depend on how the stream
+    /// was split into reads.
     fn find_line_end(
         &mut self,
         rest: &[u8],

@@ -368,7 +368,7 @@ pub struct SelectorFields {
 }
 
 impl SelectorFields {
-    /// The fields of the user's permissions outside of parentheses, followed by those of each selector.
+    /// The fields of the user's main permissions (`User::root`), followed by those of each selector in parentheses.
     pub fn of_user(user: &User) -> impl Iterator<Item = Self> {
         std::iter::once(&user.root).chain(&user.selectors).map(Self::of)
     }

@@ -143,8 +143,8 @@ impl<'a> Copier<'a> {
         self.bytes_since_compression_check += bytes;
         if self.bytes_since_compression_check >= BYTES_PER_COMPRESSION_CHECK && !self.job.transfer.is_export {
             self.bytes_since_compression_check = 0;
-            // Ignore errors: the user may lack the permission for INFO. The loop needs no timeout, because compression
-            // is never behind for more than a few seconds.
+            // Ignore errors: the user may lack the permission for INFO. The loop needs no timeout, because the
+            // destination compresses its backlog of values within a few seconds.
             while self
                 .destination
                 .info_field("memory", "compression_behind")
@@ -394,7 +394,8 @@ impl<'a> Copier<'a> {
         self.compare_libraries()
     }
 
-    /// Compares the source with the destination. Without `--follow` the destination may also have keys of other clients.
+    /// Compares the source with the destination. Keys that other clients have written to the destination count as
+    /// differences only with `--follow`.
     pub(super) fn compare_all(&mut self) -> Result<()> {
         let job = self.job;
         // With `--follow` a signal is the normal end, and must not abort the comparison.

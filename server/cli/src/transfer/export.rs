@@ -69,7 +69,8 @@ impl LossIndicators {
     /// Fails if the export may have missed keys that existed when these fields were read.
     fn check_unchanged(&self, source: &mut ServerConnection) -> Result<()> {
         let now = Self::read(source)?;
-        // After a broken connection `source` may be another member, whose earlier counts are unknown.
+        // After a broken connection, `source` may be connected to another member. That member's counters at the start
+        // of the export are unknown, so any slot that has ever begun empty there counts as a loss.
         let is_same_node = now.run_id == self.run_id;
         let is_young = source.info_number("server", "uptime_in_seconds")? <= self.read_at.elapsed().as_secs();
         let event = match () {

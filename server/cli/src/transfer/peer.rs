@@ -207,8 +207,9 @@ impl ServerConnection {
         Ok(())
     }
 
-    /// Repeats `check_no_slot_is_cut_off` after a pause. Call it after the last read. A node may serve a slot empty
-    /// before its INFO shows that, so without the pause a short copy could miss keys and still report success.
+    /// Repeats `check_no_slot_is_cut_off` after a pause. Call it after the last read. The pause is needed because INFO
+    /// lags: a cut-off node may already reply as if a slot had no keys. A quick copy could then miss these keys and
+    /// still report success.
     pub(super) fn confirm_no_slot_was_cut_off(&mut self) -> Result<()> {
         if self.is_rondache {
             thread::sleep(STATUS_LAG_MAX);

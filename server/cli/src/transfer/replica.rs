@@ -144,7 +144,8 @@ struct Batch {
 enum WriteKind {
     Replace,
     Delete,
-    /// The result depends on the old values, so a PTTL before the write checks that the destination still has each key.
+    /// A write whose result depends on its keys' old values. The destination may have lost such a key, so a PTTL before
+    /// the write checks that each key is still there.
     Update,
 }
 

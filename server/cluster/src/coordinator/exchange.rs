@@ -27,8 +27,8 @@ const RANGES_PER_MESSAGE: usize = 8;
 impl Coordinator {
     /// Handles a row that another node has sent.
     pub(super) fn on_row(&mut self, io: &mut Io<'_>, from: Identity, row: Row) {
-        // After a freeze, an owner must learn of every other node that claims its slot, even with a lower-ranked row:
-        // that node may have executed writes during the freeze.
+        // Normally a row is ignored unless it outranks the known one. But an owner that was frozen must learn of every
+        // other node that claims its slot: that node may have executed writes during the freeze.
         let is_rival =
             || from == row.owner && self.owns(row.slot) && self.slots.get(row.slot).is_unproven_after_freeze();
         if self.table.row(row.slot).is_none_or(|known| supersedes(&row, &known) || is_rival()) {

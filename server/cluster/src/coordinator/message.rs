@@ -23,8 +23,8 @@ pub enum CoordinatorMessage {
     Placement(Placement),
     /// Messages about single slots.
     Slots(Vec<Message>),
-    /// A barrier that a node sends after it was frozen. The reply shows that the receiver has processed that node's
-    /// earlier messages.
+    /// A barrier that a node sends when it continues after a freeze (a pause of its process). The reply shows that the
+    /// receiver has processed all earlier messages of the sender.
     Fence {
         /// A sequence number, which the reply repeats.
         round: u64,

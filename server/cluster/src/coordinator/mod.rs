@@ -259,9 +259,9 @@ impl Coordinator {
         self.slots.is_urgent
     }
 
-    /// Whether it is certain that no other node will need the older entries of this node's change lists. That requires
-    /// that no member is suspect or missing, this node is not recovering from a freeze, and slots wait only for
-    /// handoffs.
+    /// Whether the cluster is calm enough to drop the older entries of this node's change lists. A node that was away
+    /// would need these entries to find its stale keys. So no member may be suspect or missing, this node must not be
+    /// recovering from a freeze, and slots may wait only for handoffs.
     #[must_use]
     pub fn is_stable(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
@@ -296,10 +296,10 @@ impl Coordinator {
         self.tick(io);
     }
 
-    /// The number of slots that still need this node after [`Coordinator::begin_leaving`]: those that it owns, and
-    /// those for which it is still a replica. If no other node can become the replica (there is no quorum, or no member
-    /// with a weight above 0), a replica slot counts only during its handoff. The number may never reach 0, for example
-    /// if no member can take slots, so the caller needs a timeout.
+    /// The number of slots that still need this node after [`Coordinator::begin_leaving`]: the slots that it owns or is
+    /// a replica of. Without a quorum, or without another member that can hold slots, no node can replace it as a
+    /// replica. A slot that it is only a replica of then counts only while that slot is being handed off. The number
+    /// may never reach 0, for example if no member can take slots, so the caller needs a timeout.
     #[must_use]
     pub fn count_slots_blocking_leave(&self) -> usize {
         let is_replica = |slot| self.table.replicas(slot).any(|replica| replica == self.me);
@@ -321,9 +321,8 @@ impl Coordinator {
         self.settings.policy == PartitionPolicy::Available || self.members.has_quorum()
     }
 
-    /// How many replicas each slot can have with the present members. Without a quorum it is 0, unless this node makes
-    /// replicas anyway. Under `PartitionPolicy::Available` it starts to do so `no_quorum_delay_ms` after the last
-    /// change of members.
+    /// How many replicas each slot can have with the present members. Without a quorum it is 0. The exception is
+    /// `PartitionPolicy::Available`, which allows replicas again `no_quorum_delay_ms` after the last change of members.
     #[must_use]
     pub fn achievable_replica_count(&self) -> usize {
         if !self.members.has_quorum() && !self.is_replicating_without_quorum() {

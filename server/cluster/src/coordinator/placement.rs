@@ -100,7 +100,7 @@ impl Placement {
     pub(super) fn node_indexes(&self, slot: u16) -> &[u16] {
         let run_of_slot = self.run_of_slot.0.get_or_init(|| {
             let mut run_of_slot = Vec::new();
-            // A placement from another node may be invalid. Runs whose ends do not increase are treated as empty.
+            // A placement from another node may be invalid. A `SlotRun` whose `end` does not increase gets no slots.
             for (at, run) in (0u16..).zip(&self.runs) {
                 run_of_slot.resize(run_of_slot.len().max(usize::from(run.end)), at);
             }

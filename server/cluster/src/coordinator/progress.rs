@@ -107,7 +107,8 @@ pub struct Failovers {
     pub provisional: u64,
     /// Slots that started empty, with or without a quorum. Their keys are lost.
     pub cold: u64,
-    /// Slots of whole databases that were taken over with their keys, although those keys may be outdated.
+    /// Slots taken over with the possibly outdated keys of a whole database. These keys are kept because they may be
+    /// job queues, which cannot be reloaded from the origin.
     pub unproven: u64,
     /// Slots that this node gave up because another claim was better.
     pub lost: u64,

@@ -19,7 +19,8 @@ pub struct Settings {
     pub placement_debounce_ms: u64,
     /// After a change of members, a placement that leaves out a living member is ignored for this long.
     pub placement_wait_ms: u64,
-    /// How often the placement is checked. A new one is made if no slot has moved towards it.
+    /// How often to check whether rebalancing is stuck. If slots must still move, and their number has not changed
+    /// since the last check, a new placement is made.
     pub placement_check_ms: u64,
     /// Survivors without a quorum make replicas this long after the last change of members.
     pub no_quorum_delay_ms: u64,

@@ -34,7 +34,7 @@ pub(super) struct SlotStates {
     unsent: BTreeMap<Identity, Vec<Message>>,
     /// Whether client requests may be waiting for an unsent message or row.
     pub(super) is_urgent: bool,
-    /// The number of slots whose data is from before a freeze, and not yet proven to be current.
+    /// The number of slots whose data may be outdated: other nodes may have served them while this node was frozen.
     pub(super) unproven: usize,
     pub(super) owned: usize,
     pub(super) handoffs: usize,

@@ -24,11 +24,11 @@ const ROW_REQUEST_INTERVAL_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct FreezeRecovery {
     pub(super) witnesses: Witnesses,
-    /// The sequence number of this recovery's first `Fence` message to each member. The second one uses `round + 1`.
+    /// A recovery sends each member two `Fence` messages. This is the first one's number. The second has `round + 1`.
     round: u64,
     /// When the wait for the members' replies began. `None`: the wait has ended.
     began_ms: Option<u64>,
-    /// When the first `Fence` message is next sent to the members that have not replied.
+    /// When to send the first `Fence` (again) to the members that have not replied.
     due_ms: u64,
     /// When each member was last asked for its rows.
     asked_ms: BTreeMap<Identity, u64>,
@@ -64,13 +64,14 @@ impl Coordinator {
         self.thaw.holds_requests
     }
 
-    /// Whether this node owns a slot whose data has not been proven current since a freeze.
+    /// Whether this node owns a slot whose data may be outdated, because another node may have served the slot while
+    /// this node was frozen.
     #[must_use]
     pub fn awaits_proof(&self) -> bool {
         (0..self.settings.slots).any(|slot| self.owns(slot) && self.slots.get(slot).is_unproven_after_freeze())
     }
 
-    /// Whether an own slot is parked, because too few members have answered since a freeze.
+    /// Whether an own slot stays parked after a freeze, because too few members have confirmed its data as current.
     #[must_use]
     pub fn lacks_witnesses(&self) -> bool {
         self.slots.unproven > 0 && (0..self.settings.slots).any(|slot| self.slots.get(slot).lacks_witnesses())
@@ -82,8 +83,8 @@ impl Coordinator {
             return;
         }
         let waited_ms = thaw.began_ms.map_or(WITNESS_TIMEOUT_MS, |began_ms| io.now_ms - began_ms);
-        // Send nothing if the wait began just now. While the cluster thread's heartbeat is overdue, each call restarts
-        // the recovery, and would send all fences again.
+        // Send nothing if the wait began just now. As long as the cluster thread's heartbeat is overdue, every call
+        // into the coordinator counts as a new freeze and restarts the wait. Each would resend all `Fence` messages.
         if waited_ms == 0 {
             return;
         }

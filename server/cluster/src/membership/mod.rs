@@ -344,9 +344,11 @@ impl Membership {
     }
 
     /// Resumes gossip after this node's gossip id has changed. Applying an empty member list makes foca probe members
-    /// again, without waiting for a message. The announcements are for a member whose id has changed at the same time:
-    /// this node knows only its old id, and foca accepts nothing but announcements under an old id. Without them the
-    /// two nodes would take each other for dead.
+    /// again, without waiting for a message.
+    ///
+    /// This node also announces itself, in case another member's id has changed at the same time. This node then sends
+    /// to that member's old id, and foca drops every message to an old id except an announcement. Without announcements
+    /// the two nodes would take each other for dead.
     fn rejoin_after_id_change(&mut self, changed: Result<(), foca::Error>) {
         let connected = changed.and_then(|()| self.foca.apply_many(std::iter::empty(), false, &mut self.runtime));
         if let Err(error) = connected {

@@ -64,8 +64,8 @@ fn member_is_dead_when_two_others_find_its_address_refusing() {
     net.crash(2);
     net.report_refused_connection(0, 2);
     assert!(net.view(0).is_alive(&victim), "one finding is not enough");
-    // The other member connects to the victim's address itself when it learns of the refusal. The simulated network
-    // refuses connections to a crashed node.
+    // Node 1 learns by gossip that node 0's connection was refused, and tries the victim's address itself. The
+    // simulated network refuses that connection too, because the victim has crashed.
     net.run_ms(300);
     assert!(!net.view(0).is_alive(&victim) && !net.view(1).is_alive(&victim));
 }

@@ -72,8 +72,8 @@ impl Step<'_> {
     pub(super) fn should_give_up_on_rival(&self, rival: &Identity) -> bool {
         match self.standing(rival) {
             Standing::Alive | Standing::Unknown => false,
-            // Keep waiting for the rival, which may return with its keys. This node was frozen, so without the rival it
-            // would have to start the slot empty.
+            // Keep waiting for the rival, which may return with its keys. This node was frozen, so its own keys may be
+            // outdated. Without the rival it would have to drop them, and start the slot empty.
             Standing::Missing if self.slot.lacks_proof && self.context.policy == PartitionPolicy::Majority => false,
             Standing::Missing | Standing::Ended | Standing::Gone => self.slot.waited_ms >= ANSWER_TIMEOUT_MS,
         }

@@ -225,8 +225,9 @@ pub struct Slot {
     /// Whether the slot was waiting for another node when this node froze. If so, `Event::Admitted` may be from before
     /// the freeze, and does not show that the data is current.
     was_waiting_at_freeze: bool,
-    /// Whether this replica, after a freeze, has ignored a higher-ranked row because it still sees its owner alive
-    /// (`is_takeover_from_live_owner`). That row's owner may have executed writes, so this replica's data may be stale.
+    /// Whether this replica, after a freeze, has ignored another node's takeover because it still sees the old owner
+    /// alive (`is_takeover_from_live_owner`). The node that took over may have executed writes, so this replica's data
+    /// may be stale.
     has_seen_rival: bool,
     sent_changes: Option<Box<SentChangeList>>,
 }
@@ -478,8 +479,9 @@ impl Step<'_> {
                 self.adopt_row(row);
             }
         } else if supersedes(&row, self.row) && row.owner == self.context.me && row.version == 0 {
-            // Decline this handoff. The sender took the slot over from an owner that this node still sees alive, and
-            // now passes it on in order to leave. Only the sender can settle the dispute with that owner.
+            // Decline this handoff. The sender is leaving, and offers this node a slot that it took over by failover.
+            // But this node still sees the previous owner alive. Only the sender can settle with that owner which of
+            // the two keeps the slot.
             self.adopt_row(row.with_owner_resigned());
             self.out.push(Output::Broadcast);
         } else if supersedes(&row, self.row) {

@@ -308,9 +308,9 @@ impl Step<'_> {
             // a partition this node may not have found that replica again, and `confirm_claim` would remove it from the
             // row.
             let agrees = follows && report.live_learners.iter().all(|learner| self.context.is_alive(learner));
-            // Count the vote as no while this node recovers from a freeze, so that the sender is asked again. During
-            // the recovery this node ignores former replicas that ask to rejoin, so `confirm_claim` would remove them
-            // from the row before they had a chance.
+            // Count the vote as no while this node recovers from a freeze, so that the sender is asked again later.
+            // During the recovery this node ignores former replicas that ask to rejoin. If the vote passed now,
+            // `confirm_claim` would remove those replicas from the row before they could rejoin.
             let agrees = agrees && self.freshness_verdict() != Verdict::Wait;
             let answers = &mut self.owner_state_mut().answers;
             answers.retain(|(node, _)| *node != from);

@@ -11,8 +11,9 @@ use rondache_protocol::bus::{changes::ChangeList, identity::Identity, replicate:
 use super::{Message, Output, Slot, Step};
 use crate::storage::Data;
 
-/// The longest time that `list_at` adds to the ages of a kept list's changes: one day, because the store's clock wraps.
-/// The cap can make a change seem too recent, which at worst deletes a key that could have stayed.
+/// The most time that `list_at` adds to the age of a change: one day. Ages must stay small, because the store's clock
+/// for changes wraps after 49 days. The cap can make a change seem too recent, which at worst deletes a key that could
+/// have stayed.
 const ADDED_AGE_MS_MAX: u64 = 86_400_000;
 
 /// A change list that this node has sent to `owner`. It is kept so that it can be resent if that owner dies.

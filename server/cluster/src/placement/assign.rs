@@ -542,8 +542,9 @@ impl ReplicaAssigner<'_> {
         if !self.draft.has_zones {
             return;
         }
-        // Take replicas only from nodes above 90 % of their fair share. Repeat until nothing moves, so that the next
-        // placement has nothing left to change. This ends, because each move leaves fewer replicas that share a zone.
+        // Take replicas only from nodes above 90 % of their fair share, so that no node becomes too empty. Repeat until
+        // nothing moves, so that the next placement has nothing left to change. The loop ends, because each move leaves
+        // fewer replicas that share a zone.
         self.donors_above = LoadLevel::Least;
         for level in [LoadLevel::Fair, LoadLevel::Most] {
             loop {

@@ -82,8 +82,9 @@ impl Loads {
         self.load[usize::from(node)] -= 1;
     }
 
-    /// Makes each overloaded node shed slots down to its fair share, not just to the usual 110 %. Otherwise it would
-    /// run out of memory long before the other nodes, and the owners that it replicates would have to evict keys.
+    /// Makes each node above 110 % of its fair share give slots away until it is at 100 %, instead of stopping at
+    /// 110 %. Otherwise the node would run out of memory long before the others, and the owners whose slots it
+    /// replicates would have to evict keys.
     pub(super) fn cap_overloaded_at_fair_share(&mut self) {
         for (load, ShareThresholds(levels)) in self.load.iter().zip(&mut self.share) {
             if *load > levels[LoadLevel::Most as usize] {

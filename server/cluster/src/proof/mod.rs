@@ -82,7 +82,8 @@ pub enum FreshnessEvidence<'a> {
         /// For the row's owner: whether it knows no other node that claims the slot. For a replica: whether it has all
         /// keys, and has seen no claim that outranks its owner's.
         is_in_sync: bool,
-        /// Whether the node has compared its changes with those of a live owner since the freeze.
+        /// Whether the node has reconciled its data with another live owner of the slot since the freeze, by comparing
+        /// their change lists. If so, the data is current.
         is_admitted: bool,
         /// Whether the slot may keep waiting for a silent member, which may still be frozen.
         may_wait: bool,

@@ -82,8 +82,8 @@ impl Row {
     }
 
     /// Returns a new epoch that is later than the row's epoch and than `after`. The high 32 bits are a counter. The low
-    /// 32 bits are a hash of `maker` and this row, so that no epoch is used twice. Two nodes that are cut off from each
-    /// other differ in `maker`. A node that claims the slot from the same owner again starts from another row, because
+    /// 32 bits are a hash of `maker` and this row, so that no epoch is used twice. If two nodes take the slot over on
+    /// different sides of a partition, `maker` differs. If one node takes the slot over twice, the row differs, because
     /// a node replaces a given row only once.
     #[must_use]
     pub(crate) fn next_epoch(&self, after: u64, maker: Identity) -> u64 {

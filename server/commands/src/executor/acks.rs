@@ -101,8 +101,8 @@ impl Executor<'_, '_> {
         lacking.iter().for_each(|slot| awaited.insert(*slot));
         match lacking.is_empty() {
             true => Ok(None),
-            // Defer the flush until the replicas exist. The entry node has sent the flush to every owner, and will send
-            // it to this node again.
+            // Defer the flush until the slots in `lacking` have enough replicas. The flush came from an entry node,
+            // which sends it to every owner, and will send it to this node again.
             false if self.conditions.caller.is_node() && awaited.achievable_replica_count() >= wanted => {
                 Ok(Some(ExecutionTarget::Here))
             }

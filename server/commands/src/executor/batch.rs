@@ -229,8 +229,9 @@ impl Batch {
         }
     }
 
-    /// Returns the offset from which `buf` has only read commands. Only these reads may wait for another client to load
-    /// a missing key, because no write is queued behind them. Returns `None` if the last parsed request is not a read.
+    /// Returns the offset from which `buf` has only read commands, or `None` if the last parsed request is not a read.
+    /// Only these reads may wait for another client to load a missing key. An earlier read would hold up the writes
+    /// behind it, and on a shared connection one of those writes may store the awaited value.
     fn find_start_of_trailing_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));

@@ -84,8 +84,8 @@ pub fn serve_blocked_after_background_work<'s>(node: &'s Node, ks: &mut Keyspace
     let settings = node.settings.load();
     let mut tools = ThreadResources::new(fastrand::u64(..));
     let mut executor = Executor::new(node, &settings, ks, &mut tools);
-    // Enable the ownership and replica checks: an unblocked command may write, if its key has been created again
-    // meanwhile.
+    // Enable the ownership and replica checks, because an unblocked command may write. For example, BLPOP pops an
+    // element if another client has created its list again meanwhile.
     executor.conditions.is_clustered = node.cluster.routing.is_clustered();
     executor.conditions.guards_writes = super::acks::writes_need_replication_checks(node, &settings);
     serve_clients_of_ready_keys(&mut executor);

@@ -131,8 +131,8 @@ impl Executor<'_, '_> {
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
         if spec.flags.contains(Flags::PROTECTED) {
-            // Check already when the command is queued: the transaction may run on another node, which does not know
-            // the client's address.
+            // Check `enable-debug-command` now, not only at EXEC. With `local` it depends on the client's address, and
+            // the transaction may run on another node, which does not know that address.
             debug::check_allowed(self.settings, &session.client)?;
         }
         if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {

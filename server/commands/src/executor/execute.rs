@@ -116,8 +116,9 @@ pub(crate) struct BatchConditions {
     pub(crate) reads_replicas: bool,
     /// Whether commands delete the expired keys that they find.
     pub(crate) role: ExpiryRole,
-    /// Whether the batch began during CLIENT PAUSE. Such a batch records no effects, so its writes must wait for the
-    /// next batch even if the pause ends meanwhile.
+    /// Whether the batch began during CLIENT PAUSE. Such a batch runs with `ExpiryRole::Replica`, so that it deletes no
+    /// expired keys. In that role a write would not be replicated. So the batch's writes must wait for the next batch,
+    /// even if the pause ends meanwhile.
     pub(crate) began_paused: bool,
     /// The size of request or reply from which [`Executor::log_large_request_or_reply`] must be called.
     logged_bytes_min: u64,
@@ -799,10 +800,11 @@ fn reset_caching_and_deliver_pushes(
 
 /// Writes the push messages that precede a command's reply.
 ///
-/// A tracking client gets all of them, even invalidations of keys that were evicted for this command. It assumes that
-/// no earlier invalidation is still to come once it has the reply. Other clients get only as many as one
-/// `Mailbox::take` moves, to save memory: the mailboxes of all subscribers share one copy of a message, but each `out`
-/// needs its own.
+/// A client with CLIENT TRACKING gets all of them, even invalidations of keys that were evicted for this command. Once
+/// it has the reply, such a client assumes that no earlier invalidation is still to come.
+///
+/// Other clients get only as many messages as one call of `Mailbox::take` moves. This saves memory: the mailboxes of
+/// all subscribers share one copy of a message, but each `out` needs its own copy.
 #[cold]
 fn write_pending_pushes(session: &Session, out: &mut Vec<u8>) {
     let mailbox = &session.client.mailbox;

@@ -13,8 +13,8 @@ pub(super) fn is_http_command(args: &Args<'_>) -> bool {
     args.is(0, "post") || args.is(0, "host:")
 }
 
-/// The reply to a client that uses TLS or another binary protocol on a plaintext port. Replying is safe: a web page
-/// that has caused the request cannot read the reply.
+/// The reply to a client that uses TLS or another binary protocol on a plaintext port. The request may come from a
+/// browser, on behalf of a malicious web page. Replying is still safe, because the page cannot read the reply.
 pub(super) const PLAINTEXT_PORT_ERROR: &[u8] = b"-ERR Protocol error: this port speaks RESP, without TLS\r\n";
 
 /// Whether a line is the start of a binary message, such as that of TLS.

@@ -11,10 +11,11 @@ use super::blocking::with_background_keyspace;
 /// The number of bytes that one eviction step makes room for.
 const EVICTION_STEP_BYTES: usize = 128 * 1024;
 
-/// Spreads the evictions for a large value over time. Call it when a request buffer of `bytes` is about to be released.
-/// The buffer counts as in-flight memory, which causes no evictions, but its content may now be in the store. So the
-/// next write of any client would have to evict `bytes` at once. To avoid that, the bytes stay charged as in-flight
-/// memory. A task lowers the charge in steps, and evicts after each step.
+/// Spreads the evictions for a large value over time. Call it before a request buffer of `bytes` is released.
+///
+/// The buffer counts as in-flight memory, which causes no evictions. Once it is released, a value stored from it counts
+/// in full, and the next write of any client would have to evict `bytes` at once. So this function keeps counting
+/// `bytes` as in-flight memory. A task lowers that amount in steps, and evicts after each step.
 pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     if bytes <= SMALL_BUFFER_BYTES_MAX
         || !node.memory.is_limited()

@@ -220,9 +220,10 @@ impl Executor<'_, '_> {
         self.ks.clear_written_slots();
         self.ks.begin_transaction();
         self.reply_writer(session, out).array(commands.len());
-        // Pub/sub messages in the mailbox must be sent before a reply that ends their subscription. Messages and
-        // invalidations that the transaction itself causes must follow its reply. To tell the two apart, run the
-        // leading unsubscribe commands, and then note how many messages have arrived so far (`earlier_messages`).
+        // If the transaction unsubscribes, its reply needs a place among the push messages. Pub/sub messages that are
+        // already in the mailbox go before the reply, which ends their subscription. Messages and invalidations that
+        // the transaction itself causes go after it. To tell the two apart, run the leading unsubscribe commands, and
+        // then note how many messages have arrived so far (`earlier_messages`).
         let (leading, rest) = commands.split_at(commands.iter().take_while(|queued| queued.unsubscribes()).count());
         for queued in leading {
             self.run_queued(session, queued.command, queued.index, &queued.args, out);

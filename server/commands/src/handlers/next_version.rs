@@ -17,8 +17,8 @@ pub(super) fn record_next_version_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>)
     }
 }
 
-/// For upgrade tests, maps an effect such as `incr2` to its command's index. This works even before the replica learns
-/// that the cluster version has risen.
+/// For upgrade tests, maps an effect such as `incr2` to its command's index. It ignores the current cluster version,
+/// because such an effect can arrive before this replica learns that the version has risen.
 pub fn command_index_of_effect(name: &[u8], settings: &Settings) -> Option<u16> {
     static FIRST_ARRIVAL_LOGGED: Once = Once::new();
     let name = name.strip_suffix(b"2").filter(|_| settings.cluster.versions.1 > VERSIONS.1)?;

@@ -8,10 +8,11 @@ use crate::{
     secret_file::SecretFile,
 };
 
-/// The largest value that `replicas` accepts. It is above `REPLICAS_MAX`, so that every configuration of 0.1 starts.
+/// The largest value that `replicas` accepts. A value above `REPLICAS_MAX` counts as `REPLICAS_MAX`. It is not refused,
+/// so that every configuration of release 0.1 still starts.
 const ACCEPTED_REPLICAS_MAX: i64 = 16;
-/// The shortest `suspicion-timeout`. A gap of half of it between two heartbeats counts as a freeze, and heartbeats come
-/// every 100 ms.
+/// The shortest `suspicion-timeout`. If half of the timeout passes without a heartbeat, a node assumes that it was
+/// frozen, and holds back requests (`FreezeGuard`). So that half must exceed the heartbeat interval of 100 ms.
 const SUSPICION_MS_MIN: i64 = 300;
 /// The longest `probe-interval` and `suspicion-timeout`: a year, so that their multiples cannot overflow.
 const GOSSIP_TIMER_MS_MAX: i64 = 365 * 24 * 3600 * 1000;

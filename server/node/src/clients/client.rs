@@ -62,8 +62,8 @@ pub struct Client {
     /// Whether earlier requests of the client still wait for their replies, for example from other nodes.
     pub awaits_replies: AtomicBool,
     /// While a script blocks the client's worker, `net/standin.rs` replies to the client without access to its session.
-    /// These bits record whether that has ended, opened or failed the client's transaction (MULTI). That module defines
-    /// the bits, and applies them to the session afterwards.
+    /// These bits record whether the commands handled there have ended, opened or failed the client's transaction
+    /// (MULTI). `standin.rs` defines the bits, and applies them to the session afterwards.
     pub missed_multi_bits: AtomicU8,
     /// Whether the client has any subscriptions.
     pub(crate) is_subscribed: AtomicBool,
@@ -196,8 +196,8 @@ impl Clients {
         self.create(addr, local_addr, -1, now_ms)
     }
 
-    /// Creates an unregistered client that represents a reading client of another node. `link` is the connection from
-    /// that node.
+    /// Creates an unregistered `Client` for another node's client whose command blocks here. Many such clients share
+    /// `link`, the connection from that node. Each needs its own `Client`, so that its wait can be ended separately.
     #[must_use]
     pub fn for_remote_reader(&self, id: u64, link: &Client) -> Arc<Client> {
         Self::with_id(id, link.addr, link.local_addr, -1, link.created_ms)

@@ -36,8 +36,8 @@ pub const MEDIUM_REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The budget for in-flight memory is `maxmemory` divided by this.
 const MAXMEMORY_TO_BUDGET_RATIO: u64 = 8;
-/// The floor for the in-flight budget that is derived from `maxmemory`. `maxmemory-clients` or the container's limit
-/// can still lower the budget, but not for the writes that are queued for replicas.
+/// The budget for in-flight memory is at least this, however small `maxmemory` is. `maxmemory-clients` or the
+/// container's limit can still lower the budget. They do not lower the limit of the replication backlog.
 pub const BUDGET_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// In a container, the budget is at most the container's limit divided by this. It is small, because the requests of
 /// all entry nodes can arrive at one owner together.

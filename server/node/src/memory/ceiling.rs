@@ -52,9 +52,9 @@ impl RssCeiling {
 }
 
 impl Memory {
-    /// Called with the bytes that a write took beyond the memory limit, or that an owner has replicated to this node.
-    /// After every `MEASURE_INTERVAL_BYTES` it measures resident memory and wakes the compactor. If the temporary raise
-    /// of the limit for rebalancing has expired, it also takes back a part of that raise.
+    /// Counts new data. `bytes` is how far the keys exceed the memory limit when a write needs room, or how much an
+    /// owner has replicated to this node. After every `MEASURE_INTERVAL_BYTES`, measures resident memory and wakes the
+    /// compactor. If the temporary raise of the limit for rebalancing has expired, also takes back a part of it.
     pub fn note_written(&self, bytes: u64) {
         let ceiling = &self.ceiling;
         let has_grown = || {

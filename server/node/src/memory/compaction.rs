@@ -217,8 +217,8 @@ impl CompactionPolicy {
         let is_behind = is_saving && percent >= PAUSE_TRANSFERS_FROM_PERCENT;
         let was_paused = self.behind_since_ms.is_some() && !state.has_pause_timed_out.load(Relaxed);
         self.behind_since_ms = is_behind.then(|| self.behind_since_ms.unwrap_or(now_ms));
-        // While the keys exceed the memory limit, the pause of slot transfers needs no timeout: compression or eviction
-        // ends the pause.
+        // Do not time out the pause of slot transfers while the keys exceed the memory limit. Compression or eviction
+        // will bring them back under the limit.
         let has_pause_timed_out =
             percent <= 100 && self.behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + TRANSFER_PAUSE_MS_MAX);
         state.has_pause_timed_out.store(has_pause_timed_out, Relaxed);

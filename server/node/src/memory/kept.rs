@@ -22,7 +22,8 @@ use super::Memory;
 /// would be lost, and the queue would never drain. So commands on types other than lists may exceed the limit by the
 /// reserve.
 const MAXMEMORY_TO_RESERVE_RATIO: u64 = 16;
-/// The scan that measures kept keys makes this many full passes while `maxmemory` bytes are written to kept keys.
+/// How fast writes drive the scan that measures the memory of kept keys. It makes this many full passes over the store
+/// for every `maxmemory` bytes that are written to such keys.
 const SCANS_PER_MAXMEMORY_WRITTEN: u64 = 32;
 /// The maximum number of scan steps per call. They take a few milliseconds.
 const SCAN_STEPS_PER_CALL_MAX: u64 = 2048;
@@ -33,7 +34,7 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 pub(super) struct KeptKeysUsage {
     tally: Mutex<KeptKeysMeter>,
     bytes: AtomicU64,
-    /// Bytes written to kept keys for which the measuring scan has not run its steps yet.
+    /// Bytes written to kept (never evicted) keys that `advance_kept_keys_scan` has not yet turned into scan steps.
     unscanned_bytes: AtomicU64,
 }
 
@@ -47,7 +48,8 @@ impl Memory {
         self.kept.bytes.load(Relaxed)
     }
 
-    /// Whether the kept keys use more than half of `maxmemory`. Always `false` without a limit, or under `noeviction`.
+    /// Whether the kept (never evicted) keys use more than half of `maxmemory`. Always `false` without a limit, or
+    /// under `noeviction`.
     pub fn are_kept_keys_full(&self, settings: &Settings) -> bool {
         exceeds_kept_keys_limit(settings, self.kept_bytes())
     }
@@ -90,7 +92,8 @@ impl Memory {
         }
     }
 
-    /// Checks a write that adds `bytes` to the kept keys, and counts these bytes towards the next scan steps.
+    /// Checks a write that adds `bytes` to the kept keys. Also records these bytes, so that `advance_kept_keys_scan`
+    /// measures faster while much is written.
     ///
     /// # Errors
     /// The never-evicted keys would exceed half of `maxmemory` plus a small reserve.
@@ -104,8 +107,8 @@ impl Memory {
         }
     }
 
-    /// Advances the scan that measures kept keys, in proportion to recent writes and by at least `steps_min` steps.
-    /// Does nothing while another thread scans.
+    /// Advances the scan that measures the memory of kept (never evicted) keys. The number of steps is proportional to
+    /// the bytes recently written to them, and at least `steps_min`. Does nothing while another thread scans.
     #[inline(never)]
     pub fn advance_kept_keys_scan(&self, store: &Store, settings: &Settings, steps_min: u64) {
         let KeptKeysUsage { tally, bytes, unscanned_bytes } = &self.kept;

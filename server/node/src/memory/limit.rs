@@ -75,8 +75,9 @@ impl Limit {
     }
 
     /// Sets `maxmemory`. A new value resets the limit's adjustments for fragmentation and rebalancing. The memory that
-    /// is resident at that moment is tolerated: it does not lower the effective limit. Evictions free few pages, so the
-    /// limit would otherwise fall below a lowered `maxmemory`.
+    /// is resident at that moment is tolerated: it does not lower the effective limit. Evictions free few pages, so
+    /// after `maxmemory` is lowered, the process stays large. That would otherwise count as fragmentation, and push the
+    /// limit below the new `maxmemory`.
     pub(super) fn set_maxmemory(&mut self, bytes: u64) {
         if bytes != self.maxmemory_bytes {
             self.is_lowering_limit = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
@@ -177,8 +178,9 @@ impl Limit {
         Some(self.bytes() as f64 * nominal(maxmemory * factor) / nominal(maxmemory))
     }
 
-    /// How much of the empty node's own memory does not count against a small `maxmemory`. It falls to 0 at
-    /// `SMALL_MAXMEMORY_BYTES`, byte for byte: with a sudden drop, a higher `maxmemory` could give a lower limit.
+    /// How much of the empty node's own memory does not count against a small `maxmemory`. This exemption shrinks
+    /// gradually, to 0 when `maxmemory` reaches `SMALL_MAXMEMORY_BYTES`. If it ended abruptly there, raising
+    /// `maxmemory` a little could lower the effective limit.
     fn exempt_baseline_bytes(&self, maxmemory_bytes: u64) -> u64 {
         self.empty_bytes.min(SMALL_MAXMEMORY_BYTES.saturating_sub(maxmemory_bytes))
     }

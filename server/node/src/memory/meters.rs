@@ -334,8 +334,8 @@ impl Memory {
     /// Records the size of the buffer for replies that this worker's clients share.
     #[inline]
     pub fn note_reply_buffer_size(&self, bytes: usize) {
-        // This counts the change from the size last recorded on this thread. Skip the threads of a service that embeds
-        // the node: there a buffer can move between threads, so the last size may be another buffer's.
+        // `REPLY_BUFFER` is per thread, so the difference is right only if the buffer stays on one thread. Skip the
+        // threads of a service that embeds the node: there a buffer can move between threads.
         if REPLY_BUFFER.get() != bytes && self.meters.this_thread_cell().is_some() {
             self.note_client_buffers_resized(REPLY_BUFFER.replace(bytes), bytes);
         }

@@ -156,10 +156,11 @@ impl Memory {
         store.set_evicting(scope.is_some() && settings.maxmemory_bytes > 0, scope.unwrap_or(Scope::All));
     }
 
-    /// For `rondache advise`: how many times the present keys would fit if `maxmemory` were multiplied by `factor`.
-    /// `empty_bytes` is the node's memory use without keys. Without `maxmemory` the result is infinite. Exception: if
-    /// `factor` is below 1 and the node uses at least `SHRINK_SIMULATION_BYTES_MIN`, the current use stands in for
-    /// `maxmemory`.
+    /// For `rondache advise`: the room for keys if `maxmemory` were multiplied by `factor`, divided by the memory that
+    /// the keys use now. `empty_bytes` is the node's memory use without keys.
+    ///
+    /// Without `maxmemory` the result is infinite. Exception: if `factor` is below 1 and the node uses at least
+    /// `SHRINK_SIMULATION_BYTES_MIN`, the current use stands in for `maxmemory`.
     pub fn relative_capacity_if_scaled_by(&self, factor: f64, empty_bytes: u64) -> f64 {
         let used = self.current_usage().dataset_bytes() as f64;
         let limit = self.limit.lock().bytes_if_scaled_by(factor).unwrap_or(
@@ -210,9 +211,10 @@ impl Memory {
     }
 
     /// Returns a size-limited writer for a command's reply. `is_repeatable`: the command is a read outside a
-    /// transaction or script, so the client can send it again. Any other reply may take up to
-    /// `REPLY_BYTES_BEYOND_DATASET_MAX` even in a nearly full container, because it may hold the last copy of data that
-    /// the command has removed.
+    /// transaction or script, so the client can send it again if the reply is refused as too large.
+    ///
+    /// The reply of any other command may hold the last copy of data that the command has removed. So it may take up to
+    /// `REPLY_BYTES_BEYOND_DATASET_MAX`, even in a nearly full container.
     #[inline]
     pub fn reply_writer<'a>(
         &'a self,
@@ -225,8 +227,9 @@ impl Memory {
         ReplyWriter::new(out, version).with_len_limit(allowed, Some(self))
     }
 
-    /// Whether the running batch has taken the node beyond its memory limit by allocating too much. Too much is more
-    /// than `bytes`, or more than twice `buffer_len_max`. Up to `MEDIUM_REQUEST_BYTES_MAX` is always allowed.
+    /// Whether the running batch has allocated too much. All of these must hold: the node is now beyond its memory
+    /// limit, the batch has allocated more than `MEDIUM_REQUEST_BYTES_MAX`, and that amount exceeds either `bytes` or
+    /// twice `buffer_len_max`.
     pub(crate) fn has_batch_overrun_limit(&self, bytes: u64) -> bool {
         let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished_growth_bytes());
         limit_bytes != 0
@@ -266,7 +269,8 @@ impl Memory {
                 && self.pressure.has_incoming_streams()
                 && eviction_scope(settings.maxmemory_policy) == Some(Scope::All)
             {
-                // This node holds only replicas, and their owners are about to evict. Let the write proceed.
+                // This node has no key of its own to evict. But the owners of the slots that it replicates are about to
+                // evict, so let the write proceed.
                 return true;
             }
             if self.lacks_victims.load(Relaxed) != has_failed {
@@ -290,8 +294,9 @@ impl Memory {
         }
     }
 
-    /// Tries to evict one key, and returns whether it did. Backs off after a failure: if all keys have kept prefixes, a
-    /// search scans the whole store in vain, so failed searches get at most 10 % of the time.
+    /// Tries to evict one key, and returns whether it did. If the setting `keep` exempts all keys by their prefixes, a
+    /// search scans the whole store in vain. So the next search is delayed after a failure: failed searches take at
+    /// most 10 % of the time.
     fn evict_with_backoff(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) -> bool {
         if settings.keep.prefixes.is_empty() {
             return evict_one(ks, settings, None, rng);
@@ -406,13 +411,13 @@ impl Memory {
             return false;
         }
         if self.pressure.has_incoming_streams() {
-            // Lower the limit only once per tick, and by less than the headroom kept for replicated writes. This node
-            // cannot evict the keys that it holds as a replica, so their owners need time to do that.
+            // This node cannot evict the keys that it holds as a replica. It asks their owners, and they need time. So
+            // lower the limit only once per tick, and by only half of `margin`, the headroom for replicated writes.
             let (margin, used) = (pressure::eviction_margin_bytes(now), self.current_usage().dataset_bytes());
             let next = now.min(used + margin).saturating_sub(margin / 2);
-            // Do not set the limit more than two `LIMIT_STEP_BYTES` below the current use. On a large node, the owners
-            // need many ticks to free `margin / 2` bytes here. Meanwhile the next local write would have to evict all
-            // those bytes itself.
+            // Do not set the limit more than two `LIMIT_STEP_BYTES` below the current use, because a local write evicts
+            // until the node is within the limit. On a large node `margin / 2` is more than the owners can free in one
+            // tick, so that one write would have to evict very many keys.
             let next = next.max(now.min(used).saturating_sub(2 * LIMIT_STEP_BYTES));
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;

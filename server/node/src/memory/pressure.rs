@@ -33,8 +33,9 @@ const EVICTION_SHARE_MIN: f64 = 0.001;
 const EVICTION_SHARE_MAX: f64 = 0.05;
 /// The maximum number of keys that are evicted in one round. It limits how long a worker is busy evicting.
 const EVICTIONS_PER_ROUND_MAX: f64 = 4096.0;
-/// Each tick multiplies the number of evictions expected from owners by this. Some never arrive: an owner may have
-/// died, or have no key to evict.
+/// Each tick multiplies `PendingEvictions::awaited` by this. Some evictions that this node has requested never happen:
+/// the owner may have died, or have no key to evict. Without the decay they would stay expected forever, and this node
+/// would request too few new ones.
 const EXPECTED_EVICTIONS_DECAY_PER_TICK: f64 = 0.95;
 /// An owner that evicts for a full replica normally picks keys which that replica holds. From this percentage of its
 /// own limit on, the owner chooses among all its keys, because it would soon have to evict anyway.
@@ -72,9 +73,9 @@ struct PendingEvictions {
 }
 
 impl PendingEvictions {
-    /// Starts an eviction round that frees the fraction `excess` of the memory. Returns the fraction of keys to evict,
-    /// and the number of this node's own keys to evict. `None`: too little excess remains after the evictions that are
-    /// already expected.
+    /// Starts an eviction round to free the fraction `excess` of the memory. `held_keys` counts `own_keys` and the keys
+    /// held as a replica. Returns the fraction of all held keys to evict, and how many of its own keys this node must
+    /// evict. `None`: the evictions already expected from owners leave too little to do.
     fn start_round(&mut self, excess: f64, own_keys: f64, held_keys: f64) -> Option<(f64, usize)> {
         let share_max = EVICTION_SHARE_MAX.min(EVICTIONS_PER_ROUND_MAX / held_keys);
         let share = (excess - self.awaited / held_keys).min(share_max);
@@ -119,7 +120,8 @@ impl Memory {
         self.pressure.demand.subscribe()
     }
 
-    /// Subtracts keys that owners have deleted from the evictions that this node expects from them.
+    /// Records that the owners of replicated slots have evicted `keys` keys, so that this node no longer expects those
+    /// evictions.
     pub fn note_deleted_by_owners(&self, keys: usize) {
         if keys > 0 && self.is_limited() {
             let mut pending_evictions = self.pressure.pending_evictions.lock();
@@ -149,7 +151,8 @@ impl Memory {
         self.excess_fraction().is_some() || self.pressure.demand.borrow().is_full
     }
 
-    /// Evicts this node's share of keys, and updates the eviction request to the owners.
+    /// If memory is short, evicts a fraction of this node's own keys. Asks the owners of the slots that it replicates
+    /// to evict the same fraction, and reports to them whether this node is full.
     pub fn relieve_pressure(&self, ks: &mut Keyspace<'_>, settings: &Settings, rng: &mut fastrand::Rng) {
         let (share, is_full) = match eviction_scope(settings.maxmemory_policy) {
             Some(scope) => (self.run_eviction_round(scope, ks, settings, rng), self.must_evict()),

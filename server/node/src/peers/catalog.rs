@@ -176,9 +176,9 @@ fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
-/// The key of the entry that holds the version of the newest discarded tombstone of `kind`. A node that receives this
-/// entry deletes each item of that kind that is older than this version and missing from the message: see
-/// `apply_missed_deletions`. So a message with this entry must contain all users and rules. Release 0.1 forwards the
+/// The key of the entry that lets nodes detect deletions whose tombstones are gone: see `apply_missed_deletions`. It
+/// holds the version of the newest discarded tombstone of `kind`. A message with this entry must contain all users and
+/// rules, because the receiver deletes every older item of that kind that the message lacks. Release 0.1 forwards the
 /// entry unchanged.
 fn newest_dropped_tombstone_key(kind: Kind) -> ItemKey {
     (Kind::Configured, format!("dropped {kind:?}"))
@@ -197,8 +197,8 @@ pub fn cluster_version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> 
 }
 
 /// The key of the entry that lets an operator undo the removal of the default user's password. It holds the hash of the
-/// removed configuration. If one node configures that same value again, the password is restored without the agreement
-/// of the other members.
+/// default user's configuration before the removal. As soon as one node has that configuration again, the password is
+/// back. The other members need not agree.
 fn removed_password_key() -> ItemKey {
     (Kind::Configured, "removed password".to_owned())
 }

@@ -392,10 +392,10 @@ impl ClusterStatus {
         short.map(SlotRange::len).sum()
     }
 
-    /// Whether a key that is missing here may still exist on a member that this node cannot reach. That is so if this
-    /// node has no quorum, and slots have started empty or are about to. The latter is assumed if more members are dead
-    /// than a slot has replicas. So the result is `false` for the survivor of two nodes, which has all keys as their
-    /// replica.
+    /// Whether a key that is missing here may still exist on a member that this node cannot reach. That needs two
+    /// things: this node has no quorum, and some slots have started empty or will do so. Slots are expected to start
+    /// empty if more members are dead than a slot has replicas. So the result is `false` for the survivor of two nodes,
+    /// which has all keys as their replica.
     #[must_use]
     pub fn may_be_cut_off_from_keys(&self, losses: DataLossCounts) -> bool {
         let dead = self.members.iter().filter(|member| member.state == MemberState::Dead).count();

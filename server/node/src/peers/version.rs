@@ -28,11 +28,11 @@ pub fn check_compatible(version: u16, (min, max): (u16, u16)) -> Result<(), Stri
     ))
 }
 
-/// The highest version that at least half of the live members speak.
+/// The highest version that at least half of the live members support.
 ///
-/// This is the limit up to which a restarted node may raise the cluster version to the one in its files. Members that
-/// do not support the raised version have missed the upgrade, and exit. Without the limit, a node that upgraded alone
-/// could shut down most of the cluster.
+/// A restarted node may have a higher cluster version in its files than the cluster has now. It raises the cluster to
+/// that version only if the version is within this limit. Members that do not support the raised version exit. So
+/// without the limit, a node that upgraded alone could shut down most of the cluster.
 pub(super) fn highest_version_supported_by_half(view: &View) -> u16 {
     let mut versions = Vec::from_iter(view.live().map(|member| member.info.protocol.1));
     versions.sort_unstable();

@@ -197,7 +197,8 @@ impl Audit {
         self.is_on.load(Relaxed)
     }
 
-    /// A key, channel or database for [`Event::Denied`], if `audit-log-keys` is on.
+    /// Returns the name of a denied key, channel or database, truncated for [`Event::Denied`]. `None` if
+    /// `audit-log-keys` is off.
     #[must_use]
     pub(crate) fn denied_object_if_enabled(&self, object: &str) -> Option<String> {
         self.shows_keys.load(Relaxed).then(|| truncate_for_audit(object).to_owned())

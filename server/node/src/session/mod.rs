@@ -137,8 +137,8 @@ pub struct RemoteState {
 pub struct OriginLoadWait {
     /// When the first read began to wait (Unix time in ms).
     pub since_ms: Option<u64>,
-    /// Whether reads must no longer wait for other clients' loads, because this client has to load a key itself, or has
-    /// sent more requests.
+    /// Whether reads must stop waiting for other clients' loads. Set when this client gets a lease, because it needs
+    /// its replies to start its own load. Also set when the client sends more requests.
     pub is_over: bool,
     /// Whether the last batch left received requests unexecuted. The next batch then continues this wait, instead of
     /// starting a new one.

@@ -40,8 +40,8 @@ const _: () = assert!(rondache_store::expire::EXPIRES_SOON_MS > 2 * IDLE_ROUND_M
 /// Whether a node is idle.
 #[derive(Debug, Default)]
 pub struct Activity {
-    /// The rounds (of about a second) since the last activity, up to [`QUIET_ROUNDS_UNTIL_IDLE`]. Only the first
-    /// request in a round has to reset it.
+    /// The rounds (of about a second) since the last activity, up to [`QUIET_ROUNDS_UNTIL_IDLE`]. The first request in
+    /// a round resets it to 0. Further requests in that round only read it.
     quiet_rounds: AtomicU8,
     /// When the node last ceased to be idle, by the boot clock.
     woken_ms: AtomicU64,

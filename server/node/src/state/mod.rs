@@ -105,7 +105,8 @@ pub struct Node {
     pub incidents: logging::IncidentLogger,
     /// ACL LOG, and the audit log.
     pub records: AccessRecords,
-    /// Notified after every change of the settings, for effects that cannot be applied where the change was made.
+    /// Notified after every change of the settings. A task then calls `Node::apply_settings`, which must run with no
+    /// shard locked.
     pub settings_changed: Notify,
     /// Cancelled when the node must stop.
     pub shutdown: CancellationToken,

@@ -67,8 +67,8 @@ pub struct State {
     /// The keys that the last load skipped because they had expired.
     pub expired_keys: u64,
     /// The node (`dir` id and generation) that the `.run` file named at startup, usually this node before its restart.
-    /// If this node fails to rewrite the file, that entry stays. It must then not be mistaken for another node that
-    /// uses the same directory.
+    /// At shutdown, an unknown generation in that file means that another node uses the same directory. This one counts
+    /// as known, because it stays in the file if this node fails to rewrite it.
     pub run_at_start: Option<NodeRun>,
     /// `Some(true)` after a SHUTDOWN that saves, `Some(false)` after SHUTDOWN NOSAVE, and otherwise `None`.
     pub saves_at_end: Option<bool>,

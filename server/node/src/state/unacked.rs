@@ -56,8 +56,9 @@ impl UnackedWrite {
         if self.is_lost { ForwardFailure::OutcomeUnknown } else { ForwardFailure::Unconfirmed }
     }
 
-    /// Marks the write as confirmed in the store, and returns `true`, if enough replicas have it. Returns `false` even
-    /// then if this node has yielded the slot to a competing owner, and reported the write to it as unconfirmed.
+    /// If enough replicas have the write, marks it as confirmed in the store and returns `true`. Returns `false` if
+    /// they confirm it too late: this node has given the slot up to a competing owner, and has told that owner that the
+    /// write is unconfirmed.
     fn confirm_if_acked(&self, node: &Node) -> bool {
         let slots = || std::iter::once(&self.written).chain(&self.others);
         let has_all =

@@ -64,8 +64,9 @@ impl Connection {
         if !self.read_ahead.is_empty() {
             return true;
         }
-        // If the client has stopped sending, release its overdraft (its right to exceed the memory budget), unless its
-        // request already holds much memory.
+        // If the client has stopped sending, release its overdraft (its right to exceed the memory budget), so that
+        // another client can have it. But keep it if the request already holds much memory. Otherwise several large
+        // requests could exceed the budget together.
         let is_medium = received + missing <= MEDIUM_REQUEST_BYTES_MAX;
         let holds_little = is_medium || received <= SMALL_BUFFER_BYTES_MAX;
         self.over_budget_read.take_if(|over_budget_read| {

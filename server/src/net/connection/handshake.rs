@@ -42,7 +42,8 @@ impl Connection {
             self.node.incidents.log_failed_tls_handshake(client.addr, &error);
             return false;
         }
-        // The users may have changed during the handshake, for example because the node has joined its cluster.
+        // Check and reset the login with the current users. They may have changed during the handshake, for example
+        // because the node has joined its cluster.
         let refusal = listener::connection_refusal(&self.node, client.addr.ip());
         self.session.log_out(&self.node.settings.load().users);
         // A refusal is sent only after the handshake, because the client could not read it earlier.

@@ -48,8 +48,8 @@ impl RemoteBatch {
         for mut item in self.items.split_off(walk.earlier_parts) {
             let reply = if let State::Done { from, len } = item.state { from..from + len } else { 0..0 };
             match split_covered_slots_from_reply(&self.replies[reply.clone()], is_flush) {
-                // Drop a reply that covers no slot, unless it counts deleted keys. INVALIDATE may have deleted keys in
-                // a slot that moved away before the command finished.
+                // Drop a reply that covers no slot. But keep it if it reports deleted keys, which count toward the
+                // total. That happens if INVALIDATE has deleted keys in a slot that moved away before it finished.
                 Some((covered, rest))
                     if covered == SlotMask::none() && (!is_flush || rest.iter().all(|byte| *byte == 0)) =>
                 {

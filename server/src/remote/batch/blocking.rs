@@ -40,9 +40,9 @@ impl RemoteBatch {
             self.schedule.deadline = times_out_at.map(|at| at + patience);
         } else if was_at_owner {
             self.schedule.deadline = Some(times_out_at.map_or(now, |at| at.min(now)) + patience);
-            // Count the request's age from the loss of the owner, not from when the request blocked. If the old owner
-            // ran the command and its reply was lost, that was only moments ago. Write ids are remembered for a limited
-            // time, so a greater age could make the retry fail with `UNKNOWN`.
+            // Owners remember write ids only for a limited time, so a retry that looks old could fail with `UNKNOWN`. A
+            // command may have been blocked for long. But if the old owner ran it and the reply was lost, that happened
+            // only moments ago. So count the request's age from the loss of the owner.
             let lost_at = now.checked_sub(Duration::from_millis(FAILURE_DETECTION_MAX_MS)).unwrap_or(now);
             self.schedule.began = self.schedule.began.max(lost_at);
             // Send only the remaining timeout to the next owner.

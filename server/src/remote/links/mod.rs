@@ -770,8 +770,8 @@ fn assign_replies(
         let (status, len) = items.next().ok_or(BadReply::WrongCount)?;
         has_any = true;
         match status {
-            // This request ran after a write to the same slot, and that write was lost when the slot's owner changed.
-            // So retry this request, too.
+            // An earlier write of this frame to the same slot got `Status::Lost`: the slot moved before the replicas
+            // confirmed it. That write is retried. Retry this request too, so that it still runs after the write.
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
             // The transaction has not run: an owner of version 0.1 that stops before EXEC replies with its last `+OK`
             // or `+QUEUED`. Retry it, unless the batch has later requests for the slot. The owner may have run them, so
@@ -842,8 +842,8 @@ impl Links {
         let Some(answered) = assign_replies(remote, &reply, peer, frame, now)? else { return Ok(()) };
         let ReplySummary { has_progress, is_refused, lacks_replicas } = answered;
         if lacks_replicas {
-            // Waiting for replicas may take as long as a full copy of the slot, so such requests could pile up. Park
-            // the batch, because `PARKED_BYTES_MAX` limits the bytes of parked batches.
+            // The slot has too few replicas. Creating one may take a full copy of the slot, so waiting requests could
+            // pile up. `back_off_batch` counts them against `PARKED_BYTES_MAX`, and fails them beyond that limit.
             self.back_off_batch(key, now);
             self.batch_mut(key).into_iter().for_each(RemoteBatch::wake);
         } else if remote.schedule.pause.is_some() {

@@ -43,9 +43,10 @@ fn heal_partition(world: &mut World) -> usize {
     bytes
 }
 
-/// Test cases for a healed partition. For each type there are three lists. The first creates the key `K`. The others
-/// hold writes that run on the losing side: those that must make the winner delete its `K`, and those that must not. A
-/// write marked `!` is also tested with `K` missing on the losing side. `O` is another key of the same type.
+/// Test cases for a healed partition. Each data type has three lists of commands. The first list creates the key `K`.
+/// The second has writes on the losing side that must make the winner delete its `K`. The third has writes on the
+/// losing side after which the winner must keep `K`. A write marked `!` is also tested with `K` missing on the losing
+/// side. `O` is another key of the same type.
 const CONFLICT_CASES_BY_TYPE: [(&str, &str, &str); 8] = [
     (
         "set K 1",

@@ -200,8 +200,8 @@ async fn a_write_that_waits_for_a_replica_is_confirmed_once_its_slot_is_handed_o
     let mut before = unacked();
     unacked::wait_for_replica_acks(&world.0[0].node, &mut before, ACK_TIMEOUT).await;
     assert_eq!(before.len(), 1, "there is no replica");
-    // Copy the slot and hand it off between two calls of `wait_for_replica_acks`, so that neither call sees node 1 as a
-    // replica.
+    // Neither call of `wait_for_replica_acks` sees node 1 as a replica, because the slot is copied and handed off
+    // between them. So the handoff alone must confirm the write.
     world.replicate(slot(), 0, 1);
     world.hand_off(slot(), 0, 1, &[]);
     let mut after = unacked();

@@ -125,8 +125,8 @@ fn add_message_examples<T: Serialize + DeserializeOwned>(
     }
 }
 
-/// Adds a JSON example of `T` for each nested enum variant. An example from the golden file only has to parse, so a new
-/// field with a default is allowed.
+/// Adds a JSON example of `T` for each nested enum variant. If the golden file already has the example, only checks
+/// that it still parses. So `T` may gain a field that has a default.
 fn add_json_file_examples<T: Serialize + DeserializeOwned>(
     lines: &mut ExamplesByFormat,
     stored: &ExamplesByFormat,

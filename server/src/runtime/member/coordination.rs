@@ -195,8 +195,8 @@ impl Coordination {
         self.storage.publish_routes();
     }
 
-    /// Ends a batch of inputs: retries deferred orders, and publishes new routes. Returns the actions that the caller
-    /// must carry out.
+    /// Ends a batch of inputs: retries the orders that found their shard locked, and publishes new routes. Returns the
+    /// actions that the caller must carry out.
     pub(crate) fn finish_input_batch(&mut self) -> Vec<Output> {
         self.storage.retry_deferred();
         self.storage.publish_routes();
@@ -501,7 +501,7 @@ fn partition_policy_of(settings: &NodeSettings) -> PartitionPolicy {
 }
 
 /// Updates the routing's peers from a view, and closes the streams of dead peers. With a second live member, also
-/// switches the node to cluster mode, and arms the guard against freezes.
+/// switches the node to cluster mode, and turns on the `FreezeGuard`, which holds requests back after a freeze.
 fn update_peers_from_view(view: &View, replication: &Replication) {
     let node = &replication.node;
     let routing = &node.cluster.routing;

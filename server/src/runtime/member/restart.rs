@@ -47,8 +47,8 @@ const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
 /// the node waits this long before it announces that.
 const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
-/// If loaded snapshots prove outdated, this node deletes the stale keys of each slot that it gets, because the previous
-/// owner may not have done so yet. It stops once it has got no further slot for this long.
+/// If loaded snapshots prove outdated, this node deletes the stale keys of each slot that it takes over, because the
+/// previous owner may not have done so yet. This cleanup ends once the node has taken over no slot for this long.
 const OUTDATED_KEY_CLEANUP_LINGER: Duration = Duration::from_secs(10);
 
 const REFUSED_SNAPSHOT_HINT: &str =
@@ -141,8 +141,9 @@ impl Coordination {
         }
     }
 
-    /// Whether a requested shutdown must wait until the restart is complete. As soon as any member serves clients, this
-    /// node's snapshot counts as outdated. To keep its keys, the node must then load them and save a new snapshot.
+    /// Whether a requested shutdown must wait until the restart is complete. This node's snapshot counts as outdated as
+    /// soon as any member serves clients, so the next start could not use it. To keep the keys, the node must then
+    /// finish loading them, and save a new snapshot.
     pub(super) fn must_finish_restart(&self) -> bool {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
         let has_keys =
@@ -165,7 +166,8 @@ impl Coordination {
     }
 
     /// Checks whether a member that joins late has served clients since the cluster's snapshots were saved. If so, the
-    /// snapshots are outdated, and all members begin to delete their strings and hashes, except in whole databases.
+    /// snapshots may lack its writes. All members then begin to delete the strings and hashes that they hold outside
+    /// whole databases.
     fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
         let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
         let (cluster, offers) = (self.restart.last_run_files.cluster, &[offer]);
@@ -338,8 +340,8 @@ impl Coordination {
         self.restart.offers.clear();
         self.node.snapshots.awaits_members.store(false, Relaxed);
         self.discard_snapshot_if_outdated(false);
-        // Report an unusable snapshot as a problem, not as data loss: other members have its keys, or have reported the
-        // loss.
+        // Report an unusable snapshot as a problem, not as data loss. Every slot has an owner by now, so other members
+        // have the snapshot's keys, or have already reported their loss.
         for refusal in self.restart.last_run_files.refusals.drain(..) {
             self.node.cluster.problems.raise(problems::ONE_TIME_PROBLEM_TTL, refusal, REFUSED_SNAPSHOT_HINT);
         }
@@ -426,8 +428,8 @@ impl Coordination {
         }
     }
 
-    /// After loading outdated snapshots, deletes the strings and hashes of each slot once this node owns it. Runs on
-    /// every tick, because slots move when the late member joins.
+    /// Once the loaded snapshots have proved outdated, deletes the strings and hashes of each slot as soon as this node
+    /// owns it. Runs on every tick, because slots move when the member that revealed the outdated snapshots joins.
     fn delete_outdated_keys(&mut self) {
         let Some((pending, active)) = &mut self.restart.outdated else { return };
         let flush = Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush };

@@ -76,8 +76,9 @@ pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.snapshots.file_name)
 }
 
-/// The path of `rondache-PORT.extension`. `None`: the node keeps no such files. It keeps them if `dir` is configured.
-/// It also does if an earlier start has left a `.run` file, so that the files of that start stay up to date.
+/// The path of `rondache-PORT.extension`, or `None` if the node keeps no such files. A node with its own process keeps
+/// them if `dir` is configured, or if an earlier start has left a `.run` file. In the second case, the files of that
+/// start must stay up to date.
 fn node_file_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
     let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
     let path = Path::new(&settings.dir).join(saved::file_name(port));
@@ -184,8 +185,8 @@ pub(crate) struct LastRunFiles {
 }
 
 impl LastRunFiles {
-    /// Reads the `.run` file and the snapshots' headers, and chooses the snapshot to load. Sets an unusable shutdown
-    /// snapshot aside. In `saved`, clears `is_leaving` of the members that are expected back.
+    /// Reads the `.run` file and the snapshots' headers, and chooses the snapshot to load. Renames an unusable shutdown
+    /// snapshot to `*.unused.rdb`. Clears `is_leaving` of the members in `saved` that are expected back.
     ///
     /// # Errors
     /// The node is alone, and cannot use its `dump.rdb`. It must not start then, because it would replace the file.
@@ -242,7 +243,8 @@ impl LastRunFiles {
     }
 
     /// Accepts a snapshot file for loading, or records why it is refused. `has_successor`: a newer snapshot exists.
-    /// Fails if the file is the `dump.rdb` of a node that is alone, and cannot be read as such.
+    /// Fails only for the `dump.rdb` of a node that is alone: if its header is unreadable, or a cluster member has
+    /// written it.
     fn accept_or_refuse_snapshot(
         &mut self,
         settings: &Settings,

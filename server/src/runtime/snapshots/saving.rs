@@ -198,8 +198,8 @@ pub(crate) fn save_at_shutdown(node: &Node) -> Result<(), String> {
     saved
 }
 
-/// Builds the header of a shutdown snapshot. A replicated slot is included only if it has reached its owner's final
-/// position.
+/// Builds the header of a shutdown snapshot. It lists a slot that this node replicates only if the replica has applied
+/// every write that the owner made before it stopped.
 fn shutdown_snapshot_header(node: &Node, cluster: ClusterId, stopped: &Stopped) -> SnapshotHeader {
     let store = &node.store;
     let owned = SlotBits::from_predicate(|slot| {

@@ -314,8 +314,8 @@ impl History {
         let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
         let has_made_it = |action: Action| match action {
             Action::Write(value) => found == Some(value),
-            // Any value that was read may stem from an increment. A failover may have undone the increment's first
-            // attempt, whose result can differ from the one that the retry returned.
+            // Any value may stem from an increment, even if the increment returned another one. The read may have seen
+            // a first attempt that a failover then undid, while the client got the result of the retry.
             Action::Increment(_) | Action::IncrementUnseen => found.is_some(),
             Action::Delete(_) | Action::DeleteUnseen => found.is_none(),
             Action::Read(_) => false,

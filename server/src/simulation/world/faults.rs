@@ -84,9 +84,9 @@ impl Faults {
         }
     }
 
-    /// Whether a partition may have cut off a replica together with its owner. The replica may then have a write that
-    /// the client never got confirmed. The replica cannot know that. When the partition heals, it reports the key as
-    /// replaced, so the other side may delete the key.
+    /// Whether a partition may have cut off a replica together with its owner. The replica may then have applied a
+    /// write that was never confirmed to the client, and cannot tell that write from a confirmed one. When the
+    /// partition heals, the replica reports the key as replaced, so the other side may delete the key.
     pub(in crate::simulation) fn may_isolate_replica_with_owner(&self, options: &Options) -> bool {
         options.replicas > 1 && self.has_cut && self.faulty.len() > 1
     }

@@ -76,7 +76,8 @@ impl CanaryKeys {
 }
 
 impl World {
-    /// Writes the keys for a new round. Writes none with `write-acks`, because these commands do not wait for replicas.
+    /// Writes the canary keys for a new round. Writes none with `write-acks`, because `run_now` does not wait for
+    /// replicas.
     pub(in crate::simulation) fn write_canary_keys(&mut self) {
         self.ledger = CanaryKeys {
             losses_before_ms: self.last_loss_times_ms().collect(),

@@ -98,7 +98,8 @@ impl CompressionFamily {
     }
 }
 
-/// Pieces of strings whose families want a dictionary. Bound: [`TRAINING_SAMPLE_BYTES_MAX`].
+/// The data for training dictionaries: pieces of strings, each with its `FamilyId`. Bound:
+/// [`TRAINING_SAMPLE_BYTES_MAX`].
 #[derive(Default)]
 struct TrainingSample {
     bytes: Vec<u8>,

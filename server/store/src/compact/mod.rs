@@ -60,9 +60,9 @@ const COMPRESSIBLE_LEN_MIN: usize = 128;
 /// The address space is divided into this many interleaved parts (stripes). Compaction walks the store once for each,
 /// so that one stripe's pages become free before the next is touched.
 pub const ADDRESS_STRIPES: usize = 16;
-/// A stripe is the part of the address space that one pass compacts. It consists of one range of 2^17 bytes (128 KiB)
-/// in every 2 MiB, so it is a fair sample of the entries. A range is several times as long as the allocator's slabs
-/// (the groups of pages that hold small blocks), so most slabs lie in one stripe.
+/// Each 2 MiB of the address space is cut into 16 ranges of 2^17 bytes (128 KiB). A stripe is the same range in every
+/// 2 MiB, so it is a fair sample of the entries. One pass compacts one stripe. A range is several times as long as the
+/// allocator's slabs (the groups of pages that hold small blocks), so most slabs lie in one stripe.
 const STRIPE_BITS: u32 = 17;
 /// The maximum number of buckets that one step examines.
 const STEP_BUCKETS: usize = 128;
@@ -354,7 +354,8 @@ impl<'s> Compactor<'s> {
             self.families.add_to_sample(name, &string.joined());
             work.sampled_bytes += string.len() as u64;
         }
-        // A string whose dictionary was withdrawn must be rewritten, as a plain string if there is no new dictionary.
+        // A string that is already compressed gets here only if its dictionary was retired (`is_withdrawn`). If its
+        // family has no new dictionary, add it to the batch anyway, so that it is stored uncompressed.
         let is_taken = usage == StringAction::Compress
             || usage == StringAction::Nothing && matches!(string, StringRef::Compressed(_));
         if is_taken {

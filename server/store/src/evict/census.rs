@@ -18,8 +18,8 @@ use crate::{
 
 /// The per-shard counts of evictable keys (the census) are reused for this long.
 const CENSUS_AGE_MAX_MS: u64 = 100;
-/// A census (the cached counts of evictable keys) may be reused once for every four keys that it has counted, since
-/// each use may evict one. If there are few keys, it may still be reused this many times.
+/// A census (the cached counts of evictable keys) may be reused this many times, however few keys it has counted. For
+/// many keys the limit is a quarter of their number, because each use may evict one and so outdate the counts.
 const USES_BEFORE_RECOUNT_MIN: usize = 32;
 /// The largest number of buckets that eviction examines while it holds a shard's lock once.
 pub(super) const BUCKETS_PER_LOCK_MAX: usize = 128;

@@ -103,9 +103,9 @@ impl Candidates<'static> {
         Self { scope: Scope::All, replica: None, keep: &EvictionExemptions { databases: 0, prefixes: Vec::new() } };
 }
 
-/// A part of the eviction state with a lock of its own. Keys and shards are assigned to domains independently. A key's
-/// hash selects the domain whose queues hold the key. Shard *s* belongs to domain *s* mod [`LOCK_DOMAINS`], which
-/// counts its entries and moves a clock hand over it.
+/// A part of the eviction state with a lock of its own. A domain holds the queues for some keys, chosen by their hash.
+/// It also counts the entries of some shards, and moves a clock hand over them: shard *s* belongs to domain *s* mod
+/// [`LOCK_DOMAINS`]. So a key and its shard may belong to different domains.
 #[derive(Debug, Default)]
 struct EvictionDomain {
     /// Guards the queues. Lock order: after a shard. No other lock is taken while it is held.

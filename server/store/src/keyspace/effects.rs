@@ -31,8 +31,9 @@ impl<'s> Keyspace<'s> {
     /// A handler needs this if the command is not deterministic (relative TTLs, random choices), or if it writes to
     /// keys of several slots. Then it must record one effect per key.
     ///
-    /// If the key has expired, it is removed first. Otherwise its expiry could follow this effect, and delete at the
-    /// replicas what the effect has stored. So a handler may record its effects before or after it changes the key.
+    /// A handler may record its effects before or after it changes the key. To allow both orders, this function first
+    /// removes the key if it has expired. Otherwise the replicas could get the expiry after this effect, and delete the
+    /// value that the effect has stored.
     pub fn record_effect(&mut self, key: &Key<'_>, args: &[&[u8]]) {
         if self.records_effects() {
             self.locate_for_write(key);

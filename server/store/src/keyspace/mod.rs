@@ -688,8 +688,8 @@ impl<'s> Keyspace<'s> {
 }
 
 /// Classifies a keyspace event for the change list: whether it replaces the key's value, edits a part of a string or
-/// hash, or only touches the key. `expired` counts as `Replace` for the case that a client has set a deadline in the
-/// past. For a normal expiry, `add_to_change_list` records a `Lapse` instead.
+/// hash, or only touches the key. `expired` counts as `Replace`, because a client can delete a key by setting a
+/// deadline in the past. When a TTL simply runs out, `add_to_change_list` records a `Lapse` instead.
 #[inline]
 fn change_kind_of_event(event: &str) -> ChangeKind {
     match event {

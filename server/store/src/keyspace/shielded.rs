@@ -198,9 +198,10 @@ impl<'s> Keyspace<'s> {
         may_be_hidden
     }
 
-    /// Called when a GET has returned a stale value. A client that sends EXISTS before each GET never gets the nil that
-    /// triggers a reload: it reloads only a missing key. So this expires the key if its existence was just reported,
-    /// its TTL ended at least one `LEASE` ago, and no client is reloading it.
+    /// Called when a GET has returned a stale value. Suppose a client sends EXISTS before each GET, and reloads only if
+    /// the key is missing. Its GET never gets the nil that would trigger a reload (see `note_existence_shown`), so the
+    /// value would stay stale. This expires the key if its existence was just reported, its TTL ended at least one
+    /// `LEASE` ago, and no client is reloading it.
     pub fn expire_if_nobody_reloads(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         let stale_ms =
@@ -270,7 +271,8 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Decides the reply to a read under `rule`, and grants a lease or queues the key for one. `fetch` is set if the
-    /// command is FETCH. Returns `None` if the shield cannot track all loads of the key; the normal reply then applies.
+    /// command is FETCH. Returns `None`, for the normal reply, if there is no room for the key's load record. It also
+    /// does so for a possibly outdated value while loads without a record may be running.
     fn read_under_rule(
         &mut self,
         rule: &Rule,
@@ -408,8 +410,8 @@ impl<'s> Keyspace<'s> {
         let (times, now) = (rule.effective_times(), self.wrapping_now());
         self.shield.is_invalidating |= self.peek(key).is_some();
         let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
-        // With `LEASE auto`, some loads take longer than the lease. So a SET that arrives after the lease has expired
-        // may still come from a load that has missed a change.
+        // With `LEASE auto`, some loads take longer than the lease. If the key has changed during such a load, the SET
+        // that ends the load may bring the old value, even after the lease has expired.
         let is_outdated = rule.options.lease_ms.is_none()
             && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
         let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
@@ -473,9 +475,9 @@ impl<'s> Keyspace<'s> {
         self.append_standalone_effect(key.slot, &[b"PEXPIREAT", key.bytes, deadline.as_bytes()]);
     }
 
-    /// For how many more ms a loaded value counts as possibly outdated, because the shard may have missed a change that
-    /// a lagging origin does not show yet. A load that `began` during that period may have read the old value, so the
-    /// result for it is at least 1 even if the period is over now.
+    /// For how many more ms a loaded value counts as possibly outdated. The key may have changed while the shard had no
+    /// load record for it, and an origin with `LAG` returns the old value for a while after a change. The result is at
+    /// least 1 if the load `began` in that period of doubt, even if the period is over now.
     fn untracked_change_doubt_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
         let [then_ms, left_ms] =
@@ -568,9 +570,9 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    /// If the `LOADS` limit allows another load, marks the key that has waited longest for a lease as ready to be
-    /// served. Call it again after serving that key: its clients may have left or got their value, and then none of
-    /// them has taken the lease.
+    /// Offers a lease to the key that has waited longest for one, if the `LOADS` limit allows another load. The key's
+    /// blocked clients are then served after the command. Call this again after serving them: the lease is still free
+    /// if they have all left or got their value.
     pub fn offer_free_lease(&mut self) {
         let Some(rule) = self.shield.offering_rule else { return };
         let share = self.store.local_share_of_limit(rule.options.loads_max);
@@ -604,7 +606,8 @@ impl<'s> Keyspace<'s> {
         ))
     }
 
-    /// Deletes a key and invalidates all of its lease tokens. The reply waits for a replica, as if the key had a rule.
+    /// Deletes a key and invalidates all of its lease tokens. Even if no rule protects the key, the reply waits until a
+    /// replica has the deletion, so that a failover does not bring the old value back.
     pub fn invalidate_key(&mut self, key: &Key<'_>) {
         self.enable_lease_tokens();
         if self.remove(key) {

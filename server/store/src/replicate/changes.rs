@@ -117,7 +117,8 @@ impl SharedChangeListState {
         self.has_dropped_here.load(Relaxed) || self.has_dropped_remotely.load(Relaxed)
     }
 
-    /// Records that a member that is now gone had dropped changes from its lists. They may belong to any slot.
+    /// Records that overwrites or deletions had aged out of the change lists of a member that is now gone. Their slots
+    /// are unknown, so `changes_for_other_cluster` then reports a flush for every slot.
     pub fn note_dropped_remotely(&self) {
         self.has_dropped_remotely.store(true, Relaxed);
     }
@@ -196,10 +197,10 @@ impl Shard {
 
     /// The slot's latest changes of the wanted kinds, at most about `len_max`.
     ///
-    /// Another node deletes the keys that these changes outdate. Two groups of single-key changes must not cause that,
-    /// so they are omitted or reported as `Kind::Touch`. The first are changes in a whole database. The second are
-    /// writes that still awaited their replicas when this node yielded the slot to a competing owner. Those writes are
-    /// never confirmed to their clients.
+    /// After a partition, the winning owner deletes the keys that this list reports as overwritten or deleted. It must
+    /// keep its keys of a whole database. It must also keep a key whose write here was never confirmed to the client,
+    /// because the write still awaited its replicas when this node yielded the slot. In both cases a change of a single
+    /// key is omitted, or reported as a harmless `Kind::Touch`.
     fn changes_of(
         &mut self,
         slot: u16,
@@ -472,8 +473,9 @@ impl SlotControl<'_> {
         }
     }
 
-    /// Deletes the keys that the changes of another node have outdated, here and at the replicas. Adds those changes to
-    /// this node's list, because it may later lose the slot to a third node. Returns the number of deleted keys.
+    /// Deletes the keys that the changes of another node have outdated, here and at the replicas. Returns their number.
+    /// Also adds those changes to this node's list: if this node later loses the slot to a third node, that node must
+    /// delete the outdated keys, too.
     pub fn merge_peer_changes(&mut self, theirs: &ChangeList, now_ms: u64, now_boot_ms: u64) -> usize {
         if self.role() != Role::Owner {
             return 0;
@@ -487,8 +489,9 @@ impl SlotControl<'_> {
         // node's list. A replica that inherits the list would report it as a deletion that followed the overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         let missing = theirs.changes_missing_from(&mine).filter(counts).map(|change| (change, seq));
-        // If the peer has dropped the slot's data, also copy its old changes: those from before the two nodes diverged
-        // that this node's list no longer reaches back to. A third node may still lack those changes.
+        // If the peer has dropped the slot's data, also copy old changes from its list, because a third node may still
+        // lack them. Old means from before this node and the peer diverged, and so long ago that this node's own list
+        // may have dropped them.
         let forgotten_until = mine.fork_seq(theirs).min(theirs.is_without_data().then_some(mine.complete_from));
         let forgotten =
             theirs.changes.iter().map(|change| (change, change.seq)).filter(|(_, seq)| Some(*seq) <= forgotten_until);

@@ -342,8 +342,8 @@ impl SlotControl<'_> {
     /// Removes the replica on `to` after it refused a record in the frame at `position`, and returns it. `None`: there
     /// is no such replica, or it was added after that frame.
     ///
-    /// Also tells `to` to stop replicating. The frame may have held the refused record and then the start of a new copy
-    /// of the slot, which `to` has accepted.
+    /// Also tells `to` to stop replicating, because it may still consider itself a replica. After the refused record,
+    /// the same frame may have started a new copy of the slot, which `to` has accepted.
     pub fn remove_refusing_replica(&mut self, to: Identity, position: u64, now_ms: u64) -> Option<LostReplica> {
         let state = self.state();
         let at =

@@ -139,8 +139,9 @@ impl Shard {
         if let Some(last) = each.iter().rposition(|keys| !keys.is_empty()) {
             needs[last] = FillAction::Keys(keys);
         }
-        // If only large collections remain to be copied, have the touched ones sent in full now. Otherwise repeated
-        // LMOVEs between two large lists would restart their transfers for ever.
+        // If only large collections remain to be copied, the caller must send the touched ones in full now. Otherwise
+        // repeated LMOVEs between two large lists could keep the copy from ever ending: while one list is in transfer,
+        // each LMOVE queues the other, already sent list again.
         let is_ending = link.stage == FillStage::Filling(END_CURSOR);
         (needs, each.into_iter().flatten().filter(|_| is_ending).collect())
     }

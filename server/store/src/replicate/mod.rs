@@ -229,9 +229,9 @@ impl SlotState {
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
-        // Keys may have been dropped since an older epoch, and `note_unlisted_key_drop` then raises
-        // `changes_complete_after`. So a write of an older epoch is known to be present only if it came after that
-        // number.
+        // A write of an older epoch may be gone although the history includes it: keys may have been dropped since.
+        // `note_unlisted_key_drop` raises `changes_complete_after` at such a drop, so only writes after that sequence
+        // number are known to be present.
         written.epoch == self.at.epoch
             || written.seq > self.changes_complete_after && self.history().epoch_ends(self.at.seq).any(is_in)
     }

@@ -18,9 +18,9 @@ const REPLY_BYTES_PER_SHARD_MAX: usize = 128 * 1024;
 /// The slot number that marks a remembered write as invalid.
 const NO_SLOT: u16 = u16::MAX;
 
-/// A reserved sender id that turns a `WriteId` into a marker. An owner remembers recent writes to recognize retries.
-/// The marker tells a new replica how far back that memory reaches: its `number` is the age in ms of the newest
-/// forgotten write. It has no record type of its own, because nodes of version 0.1 reject unknown types.
+/// An owner remembers recent writes to recognize retries, and tells a new replica how far back that memory reaches. For
+/// that it sends a marker: a `WriteId` with this reserved sender id, whose `number` is the age in ms of the newest
+/// forgotten write. The marker has no record type of its own, because nodes of version 0.1 reject unknown types.
 const FORGOTTEN_ORIGIN: u64 = u64::MAX;
 
 /// Whether the earlier attempt of a retried write was executed.

@@ -153,8 +153,8 @@ impl Families {
     /// Returns the index of the key's family (its prefix group), and adds the family if it is new.
     ///
     /// If the table is full, the families that share a parent prefix with the key are merged into one, which the key
-    /// joins. If there are too few of them, the key joins the catch-all family. In that case `may_displace` makes room
-    /// for the key's own family instead, by merging the least read family into the catch-all. `on_merge` gets the
+    /// joins. If too few families share a prefix, the key joins the catch-all family. With `may_displace`, the least
+    /// read family is merged into the catch-all instead, and the key's own family takes its place. `on_merge` gets the
     /// indexes of the merged families, and the index that replaces them.
     pub(super) fn find_or_add(&mut self, key: &[u8], may_displace: bool, on_merge: impl FnOnce(&[u8], u8)) -> u8 {
         let prefix = family_prefix(key);

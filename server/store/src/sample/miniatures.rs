@@ -106,13 +106,13 @@ struct SampledKeyRecord {
     /// the ghost queue, where S3-FIFO remembers recently evicted keys.
     times: [u32; SIMULATED_SIZES],
     frequencies: [u8; SIMULATED_SIZES],
-    /// Bit sets of the miniatures that hold the key, that have it in their main queue, and that have it in their ghost
-    /// queue.
+    /// Bit sets of the simulated caches that hold the key (`present`), that have it in their main queue (`promoted`),
+    /// and that have it in their ghost queue (`ghosts`).
     present: MiniatureMask,
     promoted: MiniatureMask,
     ghosts: MiniatureMask,
-    /// The miniatures whose small or main queue contains this record's index. A removed key stays queued until it
-    /// reaches the head.
+    /// The simulated caches whose small or main queue contains this record's index. A removed key stays queued until it
+    /// reaches the queue's head.
     in_small: MiniatureMask,
     in_main: MiniatureMask,
     /// The simulated caches to which the key's next write applies. After a miss in the real cache, the client loads and
@@ -240,7 +240,7 @@ impl Miniatures {
         self.index.find(id.index_hash(), |at| self.records[usize::from(*at)].id == id).map(|at| usize::from(*at))
     }
 
-    /// Creates a record for a key that is in no miniature yet. Returns `None` if no record can be reused.
+    /// Creates a record for a key that is in no simulated cache yet. Returns `None` if no record can be reused.
     pub(super) fn add(&mut self, id: KeyId, family: u8) -> Option<usize> {
         if self.free.is_empty() && self.records.len() < self.len_max {
             if self.records.len() == self.records.capacity() {
@@ -278,8 +278,8 @@ impl Miniatures {
         self.records[at] = SampledKeyRecord { in_small, in_main, ..SampledKeyRecord::default() };
     }
 
-    /// Multiplies the miniatures' capacities by `factor`, after the sample has grown or shrunk by that much. Forgets
-    /// the keys for which `stays` returns false.
+    /// Multiplies the simulated caches' capacities by `factor`, after the sample has grown or shrunk by that much.
+    /// Forgets the keys for which `stays` returns false.
     pub(super) fn scale_capacities(&mut self, factor: f64, stays: impl Fn(KeyId) -> bool) {
         for at in 0..self.records.len() {
             if !stays(self.records[at].id) {

@@ -65,7 +65,8 @@ const TARGET_SAMPLED_READS_PER_TICK: u32 = 16;
 
 /// The samples may use `maxmemory` divided by this.
 const MAXMEMORY_TO_SAMPLE_BYTES_RATIO: u64 = 100;
-/// The memory for families and hot keys, which does not depend on the number of sampled keys.
+/// The memory for the statistics of key prefixes (families) and of hot keys. It does not depend on the number of
+/// sampled keys.
 const FIXED_OVERHEAD_BYTES: u64 = 48 * 1024;
 const BYTES_PER_SAMPLED_KEY: u64 = 96;
 /// The bounds for the number of sampled keys, including keys that are no longer stored.
@@ -248,8 +249,8 @@ impl SamplerState {
     }
 }
 
-/// An entry's size and deadline. The size is uncompressed, because the miniatures' capacity already accounts for
-/// compression.
+/// An entry's size and deadline. The size is uncompressed, because the capacity of the simulated caches already
+/// accounts for compression.
 fn size_and_deadline(entry: EntryRef<'_>) -> SizeAndDeadline {
     /// The hash table's overhead per entry.
     const TABLE_OVERHEAD_BYTES: usize = 12;
@@ -268,8 +269,8 @@ fn size_and_deadline(entry: EntryRef<'_>) -> SizeAndDeadline {
 }
 
 impl Keyspace<'_> {
-    /// Records a read if it is in the sample of reads, or its key is in the sample of keys. `count` decides the former:
-    /// it is the keyspace's read counter plus a random offset.
+    /// Records a read if it is in the sample of reads, or its key is in the sample of keys. `count` selects every n-th
+    /// read for the sample of reads. It is the keyspace's read counter plus a random offset.
     #[inline]
     pub(crate) fn sample_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, count: u64) {
         let sampler = &self.store().sampler;
@@ -384,8 +385,8 @@ impl Store {
         &self.shards[key.shard()].latest_miss
     }
 
-    /// Reconciles the sample with the keys that the node owns. It gives up if a long command holds a shard. The caller
-    /// must not hold any shard.
+    /// Corrects the sample by scanning the keys that the node owns. The sample misses changes when its lock is busy,
+    /// and when slots move. Gives up if a long command holds a shard. The caller must not hold any shard.
     pub fn reconcile_sample_with_keys(&self, now_ms: u64) {
         for shard in 0..SHARDS {
             let mut next = (0, 0);

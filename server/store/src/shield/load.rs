@@ -22,8 +22,8 @@ use super::rules::{LEASE_MS_MAX, RuleTimes};
 /// deletion may still read the old value. A rule's `LAG` applies instead if it is longer.
 pub(crate) const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
 
-/// After a reply has shown that a key exists, no GET returns nil to trigger a reload for this time. That holds for all
-/// connections, because a pool may send the GET on another one.
+/// A client that has just seen a key, as with EXISTS, expects its GET to return a value. So for this time no GET of the
+/// key returns nil to trigger a reload. That holds for all connections, because a pool may send the GET on another one.
 pub const EXISTENCE_SHOWN_GRACE_MS: u32 = 500;
 
 /// How long a read waits for the value if its own connection holds the lease, and no other connection has asked for the
@@ -322,7 +322,8 @@ impl LoadRecord {
     /// report that, so its SET may never come.
     fn useful_wait_ms(&mut self, reader: Reader, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.is_leased(times.lease_ms, now) {
-            // No lease is running, so the client is queued under the rule's `LOADS` limit.
+            // No lease is running, so the `LOADS` limit has denied this client one. It may wait as long as its own
+            // limit allows, unless it is a GET and the previous lease brought no value.
             return if self.has_lease_just_expired(times.lease_ms, now) && !reader.has_token { 0 } else { u32::MAX };
         }
         if reader.has_token {
@@ -356,8 +357,8 @@ impl LoadRecord {
         }
     }
 
-    /// Ends a lease that a plain GET was granted. A client may send GET before FETCH, and would otherwise wait for its
-    /// own lease.
+    /// Ends and returns the lease if a plain GET got it. FETCH calls this first: a client may send GET and then FETCH,
+    /// and would otherwise wait for its own lease.
     pub(crate) fn take_tokenless_lease(&mut self) -> Option<Lease> {
         let lease = self.lease().filter(|lease| !lease.has_token)?;
         self.flags -= LoadFlags::LEASED;
@@ -380,7 +381,8 @@ impl LoadRecord {
         self.flags |= LoadFlags::LAST_MISS_WAS_GET;
     }
 
-    /// Records a miss of any read, after which the client may load the key. `until` is the end of its wait.
+    /// Records a miss of any command, not only GET. The client may then load the key. `until` is when the client gets
+    /// its reply: now, or at the end of its wait.
     pub fn note_miss(&mut self, until: WrappingTime, now: WrappingTime) {
         if !self.expects_set(LEASE_MS_MAX, now) && self.lease().is_none() {
             self.leased_at = self.leased_at.later_of(now);
@@ -428,8 +430,9 @@ impl LoadRecord {
             // No load is waiting for this SET, and it stores another value. Treat it as an update of the origin.
             self.note_change(times, now);
         } else if times.lag_ms > 0 && !self.expects_set(times.lease_ms, now) {
-            // Restart the `LAG` period although the value is the same. The previous SET, which stored this value, may
-            // have come from a change of the origin. A lagging origin could still give the next load the old value.
+            // The value is the same, but the origin may have changed: the previous SET, which stored this value, may
+            // have come from a writer and not from a load. So restart the `LAG` period, because a lagging origin could
+            // still give the next load the old value.
             self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         }
         self.invalidate_tokens();
@@ -456,9 +459,11 @@ impl LoadRecord {
         if self.change_visible_at.is_after(now) { self.change_visible_at.since_ms(now) } else { 0 }
     }
 
-    /// Records a write of a hash, and ends the lease. One load may store a hash with several writes, so unlike a second
-    /// SET, a second write does not count as a change of the origin. The hash may be outdated only if it was deleted
-    /// during a load, or a load began within `LAG` after a change.
+    /// Records a write of a hash, and ends the lease.
+    ///
+    /// A second SET of a string counts as a change of the origin. A second write of a hash does not, because one load
+    /// may store a hash with several commands. So the hash may be outdated in two cases only: it was deleted during a
+    /// load, or a load began within `LAG` after a change.
     pub(crate) fn record_hash_write(&mut self, times: RuleTimes, now: WrappingTime) -> FillOutcome {
         let is_first = !self.flags.contains(LoadFlags::LOAD_ENDED) && self.leased_at.is_within(LEASE_MS_MAX, now);
         let may_be_outdated = self.flags.contains(LoadFlags::CHANGED_DURING_LOAD) || times.lag_ms > 0;

@@ -15,8 +15,8 @@ use super::{
     rules::RuleTimes,
 };
 
-/// The maximum number of remembered prefixes. If a load record has missed more invalidations than this, its key is
-/// treated as invalidated.
+/// How many prefixes of recent INVALIDATE commands are remembered. If a load record has missed more invalidations than
+/// this, one of the forgotten ones may cover its key, so the key is treated as invalidated.
 const PREFIXES_MAX: usize = 1024;
 
 /// Longer prefixes are truncated to this many bytes.

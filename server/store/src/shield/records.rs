@@ -130,7 +130,8 @@ impl LoadRecords {
         self.by_key.get_mut(&name)
     }
 
-    /// How much longer untracked loads may be running (ms). Until then every SET counts as possibly outdated.
+    /// How much longer loads that have no record here may be running (ms): see `untracked_at`. Until then every SET
+    /// counts as possibly outdated.
     #[must_use]
     pub(crate) fn untracked_load_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         self.untracked_at
@@ -162,7 +163,8 @@ impl LoadRecords {
     }
 
     /// Runs [`LoadRecords::clean`] unless it ran within the last `LEASE`. Returns `true` only if it ran and left no
-    /// state. The sweep calls this regularly, because a [`WrappingTime`] wraps after some weeks.
+    /// state. The expiry sweep calls this regularly. Otherwise a record could stay for weeks, until its
+    /// [`WrappingTime`] wraps and looks recent again.
     pub(crate) fn clean_if_due(&mut self, now: WrappingTime) -> bool {
         !self.cleaned_at.is_within(self.lease_ms, now) && self.clean(now)
     }

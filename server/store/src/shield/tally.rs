@@ -24,7 +24,7 @@ pub(crate) const HITS_PER_SAMPLE: u64 = 64;
 /// How long a lease without a token counts against `LOADS` while no load was measured (ms).
 const DEFAULT_LOAD_TIME_MS: u32 = 1000;
 
-/// Once loads were measured, a lease without a token counts against `LOADS` for their 90th percentile plus this slack
+/// A lease without a token counts against `LOADS` for the 90th percentile of the measured load times, plus this slack
 /// (ms).
 const LOAD_SLACK_MS: u32 = 50;
 
@@ -58,7 +58,7 @@ struct Leases {
     p90_ms: Option<u32>,
     /// Keys whose clients wait because of the `LOADS` limit, with the end of their wait.
     ///
-    /// Bound: the waiting clients, and those that have stopped to wait within the last `WAIT`.
+    /// Bound: the waiting clients, and those that have stopped waiting within the last `WAIT`.
     queue: VecDeque<(WrappingTime, usize, Box<[u8]>)>,
 }
 
@@ -279,7 +279,7 @@ const SAMPLES_MAX: u32 = 1024;
 /// The histogram's counts are also halved after this time, so that old load times fade even if loads are rare.
 const HALF_LIFE_MS: u32 = 3_600_000;
 
-/// A histogram of recent load times. The width of a bucket is at most a quarter of its values.
+/// A histogram of recent load times. Longer times get wider buckets, so that a time is recorded to within 25 %.
 #[derive(Debug)]
 struct LoadTimeHistogram {
     counts: [u32; HISTOGRAM_BUCKETS],

@@ -32,8 +32,8 @@ use crate::{
 /// Load factors are fixed-point numbers, in which this value means 100 % full.
 const LOAD_FACTOR_SCALE: usize = 16 * crate::SHARDS;
 
-/// A table with at most this many entries may shrink even if they crowd into a few buckets. So few are quick to probe,
-/// even if all have the same home bucket.
+/// A table with at most this many entries may shrink even if they crowd into a few buckets. Probing this many entries
+/// is quick, even if all have the same home bucket.
 const HARMLESS_CROWD_LEN_MAX: usize = 1024;
 
 /// The position of an entry. Valid until the next insertion or removal.
@@ -99,8 +99,8 @@ impl BucketArray {
             replaced: Box::default(),
             size,
             len: 0,
-            // Every table keeps at least one lane (the place of one entry) empty. Only the smallest tables get that
-            // full.
+            // Every table keeps at least one lane (the place of one entry) empty. Except in the smallest tables, the
+            // load factor already ensures that.
             len_max: (slots * load_max as usize / LOAD_FACTOR_SCALE).min(slots - 1),
             load_max,
             part_bits: 0,

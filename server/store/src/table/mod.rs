@@ -220,7 +220,8 @@ impl Table {
     fn divide_into_parts(&mut self) {
         let arrays = (0..PARTS as u32).map(|index| self.single.new_empty_part(PART_BITS, index)).collect();
         let mut parts = Box::new(Parts { arrays, stride: 1, len: 0 });
-        // Empty the array in place. Prefetching threads may read it until the next one is published.
+        // Empty the array instead of freeing it. Prefetching threads may read it until `TablePrefetchHint` points to
+        // another array.
         let seed = self.single.seed;
         self.single.drain(|entry, meta| {
             parts.insert(hash_key(entry.as_ref().key(), seed), entry, meta);

@@ -22,7 +22,8 @@ pub(crate) const EMPTY_FORM_LEN_MAX: usize = 1 + u8::MAX as usize + TRAILER_LEN;
 /// A collection whose elements take more bytes than this gets an allocation of its own. Each command copies a flat
 /// collection, which would be slow for a large one.
 const FLAT_COLLECTION_BYTES_MAX: usize = 256;
-/// A hash with more bytes than this is not stored flat. The limit covers a session with a value of 1 KB.
+/// A hash with more bytes than this is not stored flat, inside its entry. The limit is high enough for a web session
+/// that is stored as a hash with a value of 1 KB.
 pub(crate) const FLAT_HASH_BYTES_MAX: usize = 1280;
 /// The thread's reusable spare buffer is recognised by this capacity. It is not a size class, so other buffers seldom
 /// have it.

@@ -77,7 +77,8 @@ pub(super) mod tests {
 
     /// Generates `count` strings of eight bytes whose XXH3 hashes differ only in a counter that starts at bit `shift`.
     pub(in crate::types) fn colliding_members(count: u64, shift: u32) -> impl Iterator<Item = [u8; 8]> {
-        // For this length, XXH3 is a permutation of the input XOR a mask that follows from the seed.
+        // For eight bytes, XXH3 XORs the input with a mask that depends on the seed, and then mixes the bits
+        // reversibly. So unmixing the hash of eight zero bytes gives the mask.
         let mask = invert_xxh3_mix(MemberHasher::Fast.hash_member(&[0; 8]));
         (0..count)
             .map(move |number| (invert_xxh3_mix(0x5a5a << 48 | number << shift) ^ mask).rotate_left(32).to_le_bytes())

@@ -65,10 +65,11 @@ pub(super) struct Write {
     at: SlotPosition,
     /// The executing node's `Claim::firm` (its count of quorum confirmations) at the time of the write.
     firm: u64,
-    /// The nodes whose takeover may excuse the loss of this write, if all nodes that have it crash. These are the row's
-    /// holders, and the nodes whose `Claim::firm` is at least `firm`: no quorum has declared them to be behind.
+    /// The nodes that may go on serving the slot without this write, if all nodes that have the write crash. These are
+    /// the row's holders, and the nodes whose `Claim::firm` is at least `firm`: no quorum has declared them to be
+    /// behind.
     heirs: NodeSet,
-    /// The nodes that were frozen during the write: they still saw the executor alive, while it considered them dead.
+    /// The nodes that were frozen during the write. They still saw `executor` alive, but `executor` saw them dead.
     pub(super) sleepers: NodeSet,
     /// The nodes that have the write: the executor, and the replica that has acknowledged it.
     witnesses: NodeSet,

@@ -105,7 +105,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 .map_err(|refusal| set_failed_error("shield-rules", refusal))?;
         }
         // Refuse settings that would lock out the other members. Without a cluster secret, a node accepts members only
-        // while clients have full access without a login. With CONFIG SET, a new password ends that, so the error names
+        // while clients have full access without a login. Setting a password ends that open access, so the error names
         // `requirepass`.
         ctx.node
             .check_settings_admit_peers(settings)

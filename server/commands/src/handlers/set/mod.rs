@@ -197,8 +197,8 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         set.iter().for_each(|item| reply_item(&mut ctx.reply, item));
         drop(set);
         ctx.ks.remove(key);
-        // Replicate SPOP, not DEL. Replicas would record a DEL in their change lists as an invalidation. When a
-        // partition heals, that entry would delete the set on the other side, too.
+        // Replicate SPOP, not DEL. Replicas would record a DEL in their change lists as a change that makes other
+        // copies of the key stale. When a partition heals, the other side would then delete its set, too.
         ctx.ks.record_effect(key, &[b"SPOP", key.bytes, itoa::Buffer::new().format(count).as_bytes()]);
         ctx.notify_changed(key, EventClass::SET, "spop");
         ctx.ks.publish_event(key, EventClass::GENERIC, "del");

@@ -83,9 +83,9 @@ impl Ctx<'_, '_> {
         );
     }
 
-    /// Reports three events to the shield. A read has missed a key, so its client may now load the key. A command has
-    /// written a hash, which may end such a load. Or a read has shown that a key exists, so the next GET must not get
-    /// nil to trigger a reload.
+    /// Reports to the shield what a command has done, in three cases. If a read has missed a key, its client may now
+    /// load the key from the origin. If a command has written a hash, that may end such a load. If a read such as
+    /// EXISTS has found a key, the shield must not reply nil to the next GET to trigger a reload.
     #[inline]
     pub(crate) fn report_to_shield(&mut self, args: &Args<'_>, changed: bool) -> CommandResult {
         let has_missed = self.ks.take_miss_flag();

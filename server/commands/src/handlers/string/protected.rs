@@ -69,8 +69,8 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
 }
 
 /// Updates the session and the statistics after the shield's verdict on a read. A client that got a lease stops waiting
-/// for loads of other keys. It needs its replies to start its own load, for which other clients now wait. A read that
-/// has waited for a load and now gets the normal reply counts as an avoided load.
+/// for loads of other keys. Other clients now wait for this client's load, which it cannot start until it has its
+/// replies. If a read has waited for a load and now gets the normal reply (`None`), it counts as an avoided load.
 pub(crate) fn note_shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, verdict: Option<ReadVerdict>) {
     ctx.session.read_wait.is_over |= verdict == Some(ReadVerdict::Lease);
     if verdict.is_none() && ctx.has_waited_for_load() {
@@ -94,7 +94,8 @@ pub(super) fn store_if_protected(
         _ if adds => WriterKind::Adding,
         _ => WriterKind::Client,
     };
-    // The shield compares the new value with the stored one. Pass `None` for a long value, to skip that comparison.
+    // The shield compares the new value with the stored one, to detect a write that changes nothing. Pass `None` for a
+    // long value, to skip that comparison.
     let value = args.long_arg_at(index).is_none().then(|| args.get(index));
     let Some(protected) = ctx.ks.prepare_protected_write(key, value, ttl, writer) else { return false };
     store_with_shield_ttl(ctx, key, args, index, protected);

@@ -20,9 +20,9 @@ pub(super) fn replica_port_id(member: &MemberStatus) -> String {
     format!("{}00000002", member.id.get(..32).unwrap_or_default())
 }
 
-/// Chooses the owner as whose replica each member is shown. Returns pairs of member indexes: (replica, owner). A member
-/// gets at most one owner, and must replicate all of that owner's slots. If every node replicates all others, every
-/// owner gets one replica.
+/// In Redis Cluster a replica has one master, so this chooses at most one owner to show for each member. The member
+/// must replicate all of that owner's slots. Returns pairs of member indexes: (replica, owner). If every node
+/// replicates all others, every owner gets one replica.
 pub(super) fn full_replica_owner_pairs(status: &ClusterStatus) -> Vec<(u16, u16)> {
     let mut copied_by: BTreeMap<u16, Vec<u16>> = BTreeMap::new();
     for range in &status.ranges {

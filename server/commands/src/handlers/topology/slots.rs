@@ -177,8 +177,8 @@ pub(super) fn replicas(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     Ok(())
 }
 
-/// The nodes that replicate all slots of an owner, each as the owner's member index and the replica's line for `CLUSTER
-/// NODES`.
+/// The lines of `CLUSTER NODES` for the members that are shown as replicas. Each line comes with the member index of
+/// that replica's owner.
 fn replica_lines(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Vec<(u16, String)> {
     let describe = |(place, owner): (u16, u16)| {
         let (member, master) = (status.member(place)?, status.member(owner)?);
@@ -241,8 +241,9 @@ fn cluster_nodes_line(status: &ClusterStatus, member: &MemberStatus, role: &Node
     )
 }
 
-/// The slots that the member with index `place` owns, as the longest possible ranges. They are not split by replica:
-/// nodes learn of new replicas at different times, and tools would report that they disagree.
+/// The slots that the member with index `place` owns, as the longest possible ranges. A range is not split where its
+/// slots have different replicas. Nodes learn of new replicas at different times, so they would show different ranges,
+/// and tools would report that the nodes disagree.
 fn ranges_owned_by(status: &ClusterStatus, place: u16) -> Vec<(u16, u16)> {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for range in status.ranges.iter().filter(|range| range.owner == Some(place)) {
@@ -281,8 +282,8 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Live members that replicate slots of this node. The list is cut to the lowest replica count of any slot. Clients
-/// pass its length to WAIT, which might never reach a higher count.
+/// The live members that replicate slots of this node, for ROLE and INFO. Clients pass the list's length to WAIT, so
+/// the list is cut to the lowest replica count of any slot. WAIT might never reach a higher count.
 pub(in crate::handlers) fn replica_members(status: &ClusterStatus) -> Vec<&MemberStatus> {
     let mut places: Vec<u16> = status
         .ranges

@@ -71,8 +71,9 @@ impl Drop for DialAttemptGuard<'_> {
     }
 }
 
-/// Connects to a member directly, or through one of `others` if that is slow or fails. Returns how the attempt ended,
-/// without reporting that to failure detection. The outcome is `None` if either side rejected the handshake.
+/// Connects to a member directly, or through one of `others` if that is slow or fails. Unlike `dial_member`, it returns
+/// the `ConnectOutcome` instead of reporting it to failure detection. The outcome is `None` if either side rejected the
+/// handshake.
 pub(in crate::peers) async fn dial_direct_or_relayed(
     addr: SocketAddr,
     credentials: &Credentials,

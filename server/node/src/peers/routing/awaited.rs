@@ -6,8 +6,8 @@ use rondache_protocol::slot::SLOTS;
 
 const WORD_BITS: usize = u64::BITS as usize;
 
-/// The slots whose writes wait for missing replicas, and how many replicas a slot can have. Lock-free, because workers
-/// use it while they hold shard locks.
+/// The slots whose writes wait because the slot has fewer replicas than `write-acks` requires. Also stores how many
+/// replicas a slot can have. Lock-free, because workers use it while they hold shard locks.
 #[derive(Debug)]
 pub struct SlotsAwaitingReplicas {
     /// One bit per slot.
@@ -48,7 +48,8 @@ impl SlotsAwaitingReplicas {
         }
     }
 
-    /// Call this when the slot has gained a replica, or has moved to another owner.
+    /// Records that the slot's writes no longer wait for replicas. Call it when the slot has gained a replica, or has
+    /// moved to another owner. A write that still lacks replicas inserts the slot again.
     pub fn remove(&self, slot: u16) {
         if let Some(word) = self.words.get(usize::from(slot) / WORD_BITS) {
             word.fetch_and(!slot_bit_mask(slot), Relaxed);

@@ -49,7 +49,8 @@ impl FreezeGuard {
                 && self.gap_end_ms.load(Ordering::Acquire) <= self.checked_ms.load(Ordering::Acquire)
     }
 
-    /// When the latest heartbeat gap ended. Returns the current time during a gap, and 0 if there was none.
+    /// When the latest freeze (a gap in the heartbeats) ended. Returns the current time while the heartbeat is still
+    /// overdue, and 0 if there was no freeze.
     #[must_use]
     pub fn gap_end_ms(&self, now_boot_ms: u64) -> u64 {
         if self.is_heartbeat_overdue(now_boot_ms) { now_boot_ms } else { self.gap_end_ms.load(Ordering::Acquire) }
@@ -63,8 +64,8 @@ impl FreezeGuard {
         self.beat_ms.store(now_boot_ms, Ordering::Release);
     }
 
-    /// Returns `true` once for each heartbeat gap of more than twice `gap_max_ms`. Other members may have declared this
-    /// node dead during such a gap. The gap is also detected if the heartbeats have not resumed yet.
+    /// Returns `true` once for each long freeze: a gap of more than twice `gap_max_ms` between heartbeats. Other
+    /// members may have declared this node dead meanwhile. The freeze is also detected before the heartbeats resume.
     #[must_use]
     pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
         let from_ms = self.long_gap_start_ms(now_boot_ms);
@@ -78,7 +79,8 @@ impl FreezeGuard {
     }
 
     /// Lets requests run again, once the node has checked its slots after the freeze that ended at `gap_end_ms`. If
-    /// there was a later freeze, requests keep waiting. Call it on every tick unless such a check is running.
+    /// there was a later freeze, requests keep waiting. Call it on every tick, except while the slots are being
+    /// checked.
     pub fn reopen_after_gap(&self, gap_end_ms: u64) {
         self.checked_ms.store(gap_end_ms, Ordering::Release);
         self.opened.notify_waiters();

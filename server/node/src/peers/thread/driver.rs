@@ -66,8 +66,9 @@ const SEED_POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Another cluster is reported as a problem if it has not merged after this time. The report ends when that cluster has
 /// not been seen for the same time.
 const MERGE_WARNING_DELAY: Duration = Duration::from_secs(15);
-/// Limits the short-lived TCP connections that carry a datagram's copy to a node without a control link. At the limit,
-/// such datagrams travel only by UDP. Liveness probes count towards the limit, but may exceed it.
+/// Without a control link to a node, the TCP copy of a datagram needs a short-lived connection. While this many such
+/// connections are open, datagrams to those nodes travel only by UDP. The connections of `probe` count too, but the
+/// limit never prevents them.
 const ONE_OFF_CONNECTIONS_MAX: usize = 32;
 
 /// The driver's ends of sockets and channels.
@@ -188,7 +189,8 @@ impl Driver {
                 () = sleep_until(due) => {}
             }
             // Check the timers after every event, so that they also run in time during a flood of datagrams. Read the
-            // waiting datagrams before the timers run. Otherwise members on a busy machine would suspect each other.
+            // waiting datagrams first. Otherwise, on a busy machine, a timer would suspect a member whose reply is
+            // already waiting in the socket.
             if self.now_ms() >= self.membership.next_due_ms() {
                 self.read_datagrams();
                 self.on_tick();

@@ -118,7 +118,8 @@ struct SearchRound {
 /// The result of a member's periodic poll of its seeds.
 #[derive(Debug)]
 pub(super) struct SeedPoll {
-    /// The reply from a part of this node's own cluster that it had lost contact with, and has now rejoined.
+    /// Set if the poll found members of this node's own cluster that it had lost contact with. This node has asked to
+    /// join them again, and this is their reply.
     pub(super) welcome: Option<JoinResult>,
     /// Other clusters.
     pub(super) others: Vec<ClusterDescription>,

@@ -83,8 +83,8 @@ pub enum SeedProbeResult {
     SearchingNode(Identity),
     /// A former member of a cluster that it is about to restart. Reported only if this node was never in a cluster.
     ReturningMember,
-    /// The connection was refused. Also used if this node was in a cluster and the seed never was: a former member does
-    /// not wait for a new node to start the cluster.
+    /// The connection was refused. A former member also gets this result for a seed that was never in a cluster, so
+    /// that it does not wait for that seed to start one.
     Nobody,
     /// No reply: there is no node, or the network is interrupted.
     Silence,

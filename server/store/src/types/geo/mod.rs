@@ -195,7 +195,7 @@ impl Cell {
         ((self.interleaved_bits() << shift) as f64, ((self.interleaved_bits() + 1) << shift) as f64)
     }
 
-    /// The cell that many columns east and rows north, wrapping around the map's edges.
+    /// The cell that lies `east` columns to the east and `north` rows to the north. Wraps around the map's edges.
     fn neighbour(self, east: i32, north: i32) -> Self {
         let mask = u32::MAX >> (32 - self.step);
         let shift = |place: u32, by: i32| {

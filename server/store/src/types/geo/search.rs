@@ -155,7 +155,8 @@ impl Search {
     }
 }
 
-/// Whether the shape reaches beyond a neighbouring cell, as it may when its centre is near the edge of its own.
+/// Whether `bounds` reach beyond the neighbours of `cell`. That can happen if the shape's centre is near an edge of
+/// `cell`.
 fn bounds_exceed_neighbours(cell: Cell, bounds: &Bounds) -> bool {
     cell.neighbour(0, 1).extent().latitude.1 < bounds.north
         || cell.neighbour(0, -1).extent().latitude.0 > bounds.south

@@ -16,7 +16,8 @@ const MAX_VALUE: u8 = 32;
 const MAX_VALUE_RUN: usize = 4;
 /// Longest run of zeros that takes one byte.
 const MAX_ONE_BYTE_ZERO_RUN: usize = 64;
-/// How many runs, starting with the one before a change, are examined for a merge.
+/// After a change, adjacent runs with the same non-zero value are merged if they fit one code. This many runs are
+/// examined for that, starting with the one before the change.
 const MERGE_WINDOW: usize = 5;
 
 /// The result of a change.
@@ -49,7 +50,8 @@ fn decode(bytes: &[u8]) -> Option<Run> {
     })
 }
 
-/// Appends the shortest code of a run whose length is within the limits of its kind. A run of length 0 has no code.
+/// Appends the shortest code for `length` registers that all hold `value`. `length` must fit one code: see the module's
+/// table. Appends nothing if it is 0.
 fn encode(out: &mut Vec<u8>, value: u8, length: usize) {
     let Some(less) = length.checked_sub(1) else {
         return;
@@ -66,7 +68,8 @@ pub(super) fn write_empty(hll: &mut Vec<u8>) {
     encode(hll, 0, REGISTERS);
 }
 
-/// Visits each run with the registers that it covers. Returns an error unless the runs cover all registers exactly.
+/// Calls `visit` for each run (adjacent registers with the same value), with the registers' indexes and their value.
+/// Returns an error unless the runs cover all registers exactly.
 pub(super) fn for_each_run(payload: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> Result<(), HllError> {
     let (mut rest, mut index) = (payload, 0);
     while !rest.is_empty() {

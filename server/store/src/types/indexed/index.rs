@@ -4,7 +4,8 @@
 /// The index is split into segments at this many members. Rebuilding it takes about 0.1 ms then.
 const SPLIT_THRESHOLD: usize = 32 * 1024;
 
-/// The segments of a large index. Each holds the fragments with one value of the top byte, and grows independently.
+/// The number of segments in a large index. The top byte of a member's hash selects its segment. Each segment grows
+/// independently.
 const SEGMENT_COUNT: u32 = 256;
 const SEGMENT_BITS: u32 = SEGMENT_COUNT.ilog2();
 
@@ -103,7 +104,8 @@ const OVERFLOW_ROOM: usize = 16;
 /// largest of all. Growing is one sequential pass that reads no keys.
 #[derive(Clone, Debug)]
 pub(super) struct IndexSegment {
-    /// At least `homes` words, and more if probing has run past the last home position.
+    /// The sorted array. Probing starts in one of the first `homes` words. It does not wrap around, so the array is
+    /// longer if probing has run past those.
     words: Vec<u64>,
     homes: usize,
     len: usize,

@@ -13,9 +13,9 @@ use crate::types::{
 
 /// A new stream node preallocates as much as the previous one used, up to this size, so that it rarely reallocates.
 const NODE_PREALLOCATION_MAX: usize = 4096;
-/// Field names that take more bytes than this are copied into each stream node instead of being shared between nodes. A
-/// dump repeats the names in each node. If long names were shared, a stream that is small in memory could have a huge
-/// dump.
+/// Field names that take more bytes than this are copied into each stream node instead of being shared between nodes.
+/// That keeps a stream's memory in proportion to its dump, which repeats the names in each node. If long names were
+/// shared, a stream that is small in memory could have a huge dump.
 const SHARED_NAMES_BYTES_MAX: usize = 1024;
 
 /// Entries with ascending ids.
@@ -109,8 +109,10 @@ impl Log {
     }
 
     /// Appends an already encoded entry, without counting it in `added`. Returns `false` unless `id` is higher than all
-    /// others. `fields` are the field names that the entries of its stream node share. `own` is 0 if the entry uses
-    /// those names. Otherwise `own` is the entry's number of fields, and `cells` includes their names.
+    /// others.
+    ///
+    /// `fields` are the field names that the entries of one stream node share. If the entry uses those names, `own` is
+    /// 0 and `cells` has only its values. Otherwise `own` is its number of fields, and `cells` has names and values.
     ///
     /// If a new node needs its own copy of long names, `fields` is replaced with that copy. Pass the same `fields` with
     /// the next entry, so that the entry can join that node.

@@ -151,8 +151,8 @@ impl Tracking {
         self.has_stale_ids.store(true, Ordering::Relaxed);
     }
 
-    /// Records the keys that a client has read. The shards of this node's own keys must be locked. If the table is
-    /// full, also removes some keys from it, and sends invalidations for them.
+    /// Records the keys that a client has read. If this node owns a key, its shard must still be locked, so that no
+    /// change is missed. If the table is full, also removes some keys from it, and sends invalidations for them.
     pub fn record_reads<'a>(&self, client_id: u64, keys: impl Iterator<Item = &'a [u8]>) {
         keys.for_each(|key| self.table.insert(key, client_id));
         self.trim_table(KEYS_TRIMMED_PER_READ);
