@@ -113,7 +113,7 @@ pub fn parse_seconds(text: &str) -> std::result::Result<Duration, String> {
 /// Resolves a host and port.
 ///
 /// # Errors
-/// [`BenchError::Usage`] when there is no such host.
+/// [`BenchError::Io`] if the lookup fails, and [`BenchError::Usage`] if it returns no address.
 pub fn resolve(host: &str, port: u16) -> Result<SocketAddr> {
     let mut found = (host, port).to_socket_addrs().context(|| format!("resolving {host}"))?;
     found.next().ok_or_else(|| BenchError::Usage(format!("{host} has no address")))

@@ -199,7 +199,7 @@ impl Engine {
             return Ok(());
         }
         let connection = &mut self.connections[index];
-        let count: u64 = (0..count).map(|_| connection.encode(workload)).sum();
+        let count: u64 = (0..count).map(|_| connection.append_operation(workload)).sum();
         connection.outstanding += count;
         connection.due.push_back((now_ns, count));
         self.outstanding += count;
@@ -222,7 +222,7 @@ impl Engine {
                 continue;
             }
             skipped = 0;
-            let count = connection.encode(workload);
+            let count = connection.append_operation(workload);
             connection.outstanding += count;
             connection.due.push_back((due_ns, count));
             self.outstanding += count;
@@ -338,7 +338,7 @@ impl Engine {
 impl Connection {
     /// Appends an operation, and returns its number of requests. A pending `body` is first copied to `out`, to keep the
     /// order.
-    fn encode(&mut self, workload: &mut impl Workload) -> u64 {
+    fn append_operation(&mut self, workload: &mut impl Workload) -> u64 {
         if let Some(body) = self.body.take() {
             self.out.extend_from_slice(&body);
         }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 /// Produces requests, one at a time.
 pub trait Workload {
-    /// Appends one encoded request to `out`.
+    /// Appends one operation to `out`: a request, or all requests of a transaction.
     fn encode(&mut self, out: &mut Vec<u8>);
 
     /// The number of requests that the last call of `encode` appended. A transaction consists of several.

@@ -52,7 +52,7 @@ pub enum Operation {
     /// `XRANGE myqueue - + COUNT n`, of a stream that was filled before.
     Xrange(u32),
     /// `XREADGROUP` of one entry, and `XACK` of an earlier one: two requests. The stream has enough entries for
-    /// [`UNREAD_STREAM_ENTRIES`](super::prepare::QUEUE_ENTRIES) such operations.
+    /// [`UNREAD_STREAM_ENTRIES`](super::prepare::UNREAD_STREAM_ENTRIES) such operations.
     Consume,
     /// `EVALSHA` of a rate limiter, which calls three commands on one key.
     Limiter,

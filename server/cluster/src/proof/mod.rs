@@ -159,9 +159,10 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
-            // Check that enough members have replied to rule out a failover during the freeze. A failover needs no
-            // quorum, so only the slot's holders (the nodes in its row) may know of it. A quorum of replies is
-            // therefore enough only if it includes a holder, or if all other holders have ended.
+            // Another node may have taken the slot over while this node was frozen. A failover needs no quorum, so
+            // perhaps only the slot's holders (the nodes in its row) know of it. The replies rule that out if they
+            // come from the owner, from all other holders, or from a quorum with another holder in it. Any quorum
+            // will do if all other holders have ended.
             let holders = || row.holders().filter(|node| known_before.contains(node));
             let has_ended = |node| !matches!((context.standing)(node), Standing::Alive | Standing::Missing);
             let does_quorum_know = has_quorum && (holders().any(has_answered) || holders().all(has_ended));

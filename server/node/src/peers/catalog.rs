@@ -225,8 +225,9 @@ impl Catalog {
         }
     }
 
-    /// Adopts a reloaded configuration, as if the node had been started with it now. Returns the items that have to be
-    /// applied.
+    /// Records a reloaded configuration as this node's own, as if the node had been started with it now. The shared
+    /// entries change only later, in `apply_agreed_config`. Returns the items to apply at once: at most the default
+    /// user, if its configuration has changed.
     pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<ItemKey> {
         let own = catalog_items_in_settings(settings);
         let has_other_password = own.get(&default_user_key()) != self.own.get(&default_user_key());

@@ -18,11 +18,11 @@ const ARG_LEN_MAX: usize = 128;
 /// The three logs.
 #[derive(Debug, Default)]
 pub struct CommandLogs {
-    /// Commands by their duration in µs. This is also the log of SLOWLOG.
+    /// Commands whose duration in µs has reached the threshold. This is also the log of SLOWLOG.
     pub slow: CommandLog,
-    /// Commands by the bytes of their request.
+    /// Commands whose request size in bytes has reached the threshold.
     pub large_requests: CommandLog,
-    /// Commands by the bytes of their reply.
+    /// Commands whose reply size in bytes has reached the threshold.
     pub large_replies: CommandLog,
 }
 

@@ -15,7 +15,7 @@ use crate::simulation::{
     node::SimNode,
 };
 
-/// The longest time that no node may serve a slot, if only one fault happens at a time: 2 s until the owner's death is
+/// The longest time that a slot may stay unserved, if only one fault happens at a time: 2 s until the owner's death is
 /// confirmed, and then the failover.
 const SLOT_UNSERVED_MAX_MS: u64 = 3_500;
 /// The longest time for which two nodes that have a quorum, and see each other, may execute one slot.
