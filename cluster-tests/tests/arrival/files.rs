@@ -319,6 +319,20 @@ fn disturbed_export_fails_and_keeps_the_earlier_file() {
 }
 
 #[test]
+fn refused_swapdb_does_not_fail_an_export() {
+    let (node, folder) = (NodeProcess::start_standalone(&[]), tempfile::tempdir().unwrap());
+    let ((proxy, gates), mut wire) = (start_proxy_with_gates(node.addr()), node.connect_raw());
+    fill(&mut wire, 0..1);
+    let line = format!("export {}/backup.rdb --node {proxy}", folder.path().display());
+    let export = thread::spawn(move || run_cli(&line));
+    let gate = gates.recv_timeout(TEST_TIMEOUT).unwrap();
+    assert!(["SWAPDB 0", "SWAPDB 0 99"].iter().all(|line| wire.query_line(line).starts_with("-ERR")));
+    drop((gates, gate));
+    let (is_done, text) = export.join().unwrap();
+    assert!(is_done, "{text}");
+}
+
+#[test]
 fn export_without_a_quorum_succeeds_only_if_every_slot_has_a_holder() {
     for count in [2, 3] {
         let (mut cluster, folder) = (ClusterProcess::start(count, &[]), tempfile::tempdir().unwrap());

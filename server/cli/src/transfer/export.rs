@@ -53,16 +53,19 @@ struct LossIndicators {
     run_id: Option<String>,
     /// How many slots have begun empty at the node.
     empty_slots: u64,
-    swapdb_stats: Option<String>,
+    /// How many SWAPDB commands have succeeded since the statistics were reset.
+    swaps: u64,
 }
 
 impl LossIndicators {
     fn read(source: &mut ServerConnection) -> Result<Self> {
+        let stats = source.info_field("commandstats", "cmdstat_swapdb")?.unwrap_or_default();
+        let count = |name| stats.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok()).unwrap_or(0u64);
         Ok(Self {
             read_at: Instant::now(),
             run_id: source.info_field("server", "run_id")?,
             empty_slots: source.info_number("cluster", "cluster_takeovers_cold")?,
-            swapdb_stats: source.info_field("commandstats", "cmdstat_swapdb")?,
+            swaps: count("calls=").saturating_sub(count("failed_calls=")),
         })
     }
 
@@ -76,7 +79,7 @@ impl LossIndicators {
         let event = match () {
             () if !is_same_node && is_young => "the node has restarted",
             () if now.empty_slots > if is_same_node { self.empty_slots } else { 0 } => "slots have lost their keys",
-            () if now.swapdb_stats.is_some() && now.swapdb_stats != self.swapdb_stats => "a client has sent SWAPDB",
+            () if is_same_node && now.swaps > 0 && now.swaps != self.swaps => "a client has sent SWAPDB",
             () => return Ok(()),
         };
         Err(TransferError::Other(format!("{event}, so the export may lack keys. No file was written or replaced")))

@@ -326,7 +326,7 @@ impl ServerConnection {
             Some(Value::Bulk(payload)) => libraries::restore(&with_known_rdb_version(payload))
                 .map_err(|error| self.refusal_error(error.to_string().as_bytes())),
             _ if self.info_field("memory", "number_of_libraries")?.is_some_and(|count| count != "0") => {
-                Err(self.refusal_error(b"FUNCTION DUMP, which is needed for its functions"))
+                Err(TransferError::Other(format!("{} has functions, but refuses FUNCTION DUMP", self.target.node)))
             }
             _ => Ok(Vec::new()),
         }
