@@ -250,10 +250,12 @@ def of_wake_ups():
 
 
 def of_idle_memory():
-    with Node() as node:
+    # The resident size differs by up to 6 % from one start to the next, so take the median of several nodes.
+    with contextlib.ExitStack() as stack:
+        nodes = [stack.enter_context(Node()) for _ in range(9)]
         time.sleep(IDLE_S)
-        yield "used_memory", node.info("memory", "used_memory") / 1024
-        yield "resident, without the program", status_field(node.worker(), "RssAnon")
+        yield "used_memory", statistics.median(node.info("memory", "used_memory") for node in nodes) / 1024
+        yield "resident, without the program", statistics.median(status_field(node.worker(), "RssAnon") for node in nodes)
 
 
 SECTIONS = {
