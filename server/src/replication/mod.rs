@@ -70,6 +70,10 @@ pub struct Replication {
     reach: Mutex<AckProgressByPeer>,
     /// Streams that were closed or have overflowed, and whose replicas are still registered in the store.
     losses: Mutex<StreamFailures>,
+    /// Set once the store has the cluster's hash seed and whole databases. Incoming streams wait for that, because a
+    /// store with keys cannot change its seed. With a seed of its own, this node would not recognize the keys in other
+    /// nodes' change lists, and would keep their old values after a partition.
+    pub(crate) is_store_seeded: tokio::sync::SetOnce<()>,
     /// The node's counters.
     pub stats: Arc<ReplicationStats>,
 }
@@ -109,6 +113,7 @@ impl Replication {
             fills_changed: Condvar::new(),
             reach: Mutex::default(),
             losses: Mutex::default(),
+            is_store_seeded: tokio::sync::SetOnce::new(),
             stats,
         };
         (Arc::new(replication), ReplicationReceivers { events: events_out, opened: opened_out })

@@ -175,10 +175,13 @@ impl Coordination {
                 Ok::<(), std::convert::Infallible>(())
             });
         }
-        if !self.node.store.reseed(joined.facts.hash_seed, whole) {
-            // Reseeding fails only if the store has keys. That should not happen, because no slot was served yet.
-            tracing::error!("the node held keys before it was in a cluster; a SCAN may miss some of them");
+        // Reseeding fails only if the store has keys. It has none, because no slot was served or replicated yet.
+        let is_seeded = self.node.store.reseed(joined.facts.hash_seed, whole);
+        debug_assert!(is_seeded, "the store had keys before it had the cluster's hash seed");
+        if !is_seeded {
+            tracing::error!("the node held keys before it was in a cluster, so it may serve old values; restart it");
         }
+        _ = self.replication.is_store_seeded.set(());
         let store = &self.node.store;
         self.coordinator
             .set_whole_database_slots((0..DATABASES).filter_map(|db| store.database(db).whole_slot()).collect());

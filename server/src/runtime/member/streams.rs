@@ -31,8 +31,11 @@ pub(super) fn incoming_stream_handler(replication: &Arc<Replication>, workers: &
     Arc::new(move |peer: Peer, stream: DetachedStream, credentials: &Arc<Credentials>| match peer.purpose {
         Purpose::Replicate { stream: number, session, .. } => {
             let receiving = receive(replication.clone(), peer.identity, (number, session), stream);
-            let workers = workers.clone();
-            tokio::spawn(async move { workers.spawn(usize::from(number), receiving).await });
+            let (replication, workers) = (replication.clone(), workers.clone());
+            tokio::spawn(async move {
+                replication.is_store_seeded.wait().await;
+                workers.spawn(usize::from(number), receiving).await;
+            });
         }
         Purpose::Relay { to } => {
             let Ok(permit) = passed_on.clone().try_acquire_owned() else {
