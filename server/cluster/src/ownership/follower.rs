@@ -115,8 +115,8 @@ impl Step<'_> {
     }
 
     /// The live nodes to ask before a failover. If this node has usable data, it asks the other holders in the row. If
-    /// it has none but is the planned owner, it asks all members before it starts the slot empty. Otherwise it asks
-    /// nobody.
+    /// it has none but is the planned owner, it asks all members before it starts the slot empty. In all other
+    /// cases the list is empty.
     fn nodes_to_ask(&self) -> Vec<Identity> {
         let is_candidate = self.data.is_some_and(|data| self.is_failover_candidate(&self.context.me, data));
         let is_asked =

@@ -75,7 +75,7 @@ pub(super) struct Restart {
     outdated: Option<(BTreeSet<u16>, Instant)>,
     /// The generations (start times) of all members seen since this node started. Bound: one per peer in `Routing`.
     generations: BTreeSet<u64>,
-    /// What was last written to the `.run` file: the id of this run (one process lifetime), and whether the node lacked
+    /// The present content of the `.run` file: the id of this run (one process lifetime), and whether the node lacked
     /// a quorum.
     recorded: Arc<Mutex<Option<(NodeRun, bool)>>>,
 }

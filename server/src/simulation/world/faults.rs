@@ -17,7 +17,7 @@ const REPLICATION_LAG_MS_MAX: u64 = 500;
 /// A replica that is frozen for this long may still count as in sync.
 const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
 
-/// What must hold for the keys after a round of faults, weakest first. Each variant includes the weaker ones.
+/// The guarantees for the keys after a round of faults, weakest first. Each variant includes the weaker ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::simulation) enum Guarantee {
     /// No key shows a value that was replaced or deleted.

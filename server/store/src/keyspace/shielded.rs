@@ -202,7 +202,7 @@ impl<'s> Keyspace<'s> {
     /// the key is missing. Its GET never gets the nil that would trigger a reload (see `note_existence_shown`), so the
     /// value would stay stale. This expires the key if its existence was just reported, its TTL ended at least one
     /// `LEASE` ago, and no client is reloading it.
-    pub fn expire_if_nobody_reloads(&mut self, key: &Key<'_>) {
+    pub fn expire_unless_reloading(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         let stale_ms =
             self.deadline_ms(key).flatten().map_or(0, |deadline_ms| self.now_ms().saturating_sub(deadline_ms));

@@ -27,7 +27,7 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandE
                 if ctx.waiting.is_in_transaction_or_script() {
                     return Ok(false);
                 }
-                ctx.ks.expire_if_nobody_reloads(key);
+                ctx.ks.expire_unless_reloading(key);
             }
             found => return Ok(found.is_some()),
         },
