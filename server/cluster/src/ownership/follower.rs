@@ -131,7 +131,18 @@ impl Step<'_> {
         }
     }
 
+    /// Whether a live node has already taken the slot over, and its effects have arrived before its row. With them this
+    /// node seems to have the best data, and would take the slot over a second time.
+    fn has_effects_of_live_successor(&self, mine: HeldData) -> bool {
+        self.row.replicas.iter().any(|node| {
+            *node != self.context.me && self.context.is_alive(node) && self.row.is_next_epoch(mine.at.epoch, *node)
+        })
+    }
+
     fn try_failover(&mut self, mine: HeldData) {
+        if self.has_effects_of_live_successor(mine) {
+            return;
+        }
         let me = self.context.me;
         let have_all_agreed = self
             .nodes_to_ask()

@@ -92,6 +92,12 @@ impl Row {
         (epoch_counter(self.epoch.max(after)) + 1).min(u32::MAX.into()) << u32::BITS | hash.finish() >> u32::BITS
     }
 
+    /// Whether `epoch` is one that `maker` gets from [`Self::next_epoch`] when it replaces this row.
+    #[must_use]
+    pub(crate) fn is_next_epoch(&self, epoch: u64, maker: Identity) -> bool {
+        epoch == self.next_epoch(epoch.saturating_sub(1 << u32::BITS), maker)
+    }
+
     /// The owner, the replicas and the learners.
     pub fn holders(&self) -> impl Iterator<Item = &Identity> {
         std::iter::once(&self.owner).chain(&self.replicas).chain(&self.learners)

@@ -158,7 +158,7 @@ impl Model for Config {
 
 impl Config {
     /// Returns a property that is violated now, or after all faults are healed. While messages or events are pending,
-    /// only stale reads are checked; later states cover the rest.
+    /// only stale reads and a second writer after one crash are checked; later states cover the rest.
     fn violation(&self, world: &World) -> Option<&'static str> {
         // Checked in every state: a node that was frozen must not return a value that was replaced meanwhile.
         let reads_old = |at: usize| {
@@ -168,6 +168,11 @@ impl Config {
         };
         if (world.faulty & !world.crashed).count_ones() == 1 && world.running().any(reads_old) {
             return Some(NO_STALE_VALUE_PROPERTY);
+        }
+        // Also checked in every state: a single crash never leads to two writers, not even for a moment.
+        let is_single_crash = world.faulty == world.crashed && world.crashed.count_ones() == 1 && world.leaving == 0;
+        if is_single_crash && world.running().filter(|at| world.executes_commands(*at)).count() > 1 {
+            return Some(ONE_WRITER_PROPERTY);
         }
         if !world.immediate_moves(self).is_empty() {
             return None;
@@ -263,6 +268,16 @@ fn properties_hold_just_after_two_faults_among_three_nodes() {
 #[test]
 fn properties_hold_for_four_nodes() {
     check_all_configurations(4, 1, ExplorationBudget(1, 1, 0));
+}
+
+/// Explores the first steps of a failover among three replicas. Their reports can arrive between the new owner's first
+/// effect and its row.
+#[test]
+fn properties_hold_just_after_a_fault_among_three_replicas() {
+    let (policy, bounds) = (Available, ExplorationBudget(1, 1, 1));
+    let config =
+        Config { nodes: 4, replicas: 3, policy, write_acks: 0, is_whole_database: false, bounds, planted: None };
+    config.checker().target_max_depth(20).spawn_bfs().join().assert_properties();
 }
 
 #[test]
