@@ -13,7 +13,7 @@ use crate::{
 
 /// With `write-acks 0`, writes acknowledged within this time before the owner fails may be lost.
 const REPLICATION_LAG_MAX: Duration = Duration::from_millis(200);
-/// A node without a quorum must refuse writes after this time, the upper figure of docs/guarantees.md.
+/// A node without a quorum must refuse writes after this time, which docs/guarantees.md gives for three nodes.
 const MINORITY_WRITE_WINDOW_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

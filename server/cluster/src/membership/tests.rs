@@ -247,6 +247,20 @@ fn isolated_node_does_not_make_others_declare_live_members_dead() {
     }
 }
 
+/// A node probes one member at a time, so the time grows with the cluster. The bounds are those of docs/guarantees.md.
+#[test]
+fn smaller_side_of_a_partition_soon_knows_that_it_has_no_quorum() {
+    for (members, cut_off, bound_ms) in [(3, 1, 3_000), (9, 1, 4_000), (9, 4, 4_000), (25, 1, 7_000), (25, 12, 7_000)] {
+        for seed in 0..10 {
+            let (mut net, side) = (Network::new(seed, members), Vec::from_iter(0..cut_off));
+            net.run_ms(500 + 70 * seed);
+            net.partition(&side);
+            net.run_ms(bound_ms);
+            assert!(side.iter().all(|at| !net.view(*at).has_quorum()), "{cut_off} of {members}, seed {seed}");
+        }
+    }
+}
+
 #[test]
 fn no_member_is_suspect_five_seconds_after_a_partition_has_healed() {
     for seed in 0..100 {
