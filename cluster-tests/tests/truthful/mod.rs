@@ -118,6 +118,24 @@ fn slots_of_dead_members_wait_under_majority_until_these_are_forgotten() {
 }
 
 #[test]
+fn forgotten_members_do_not_count_for_the_quorum_after_a_restart() {
+    let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority", "--forget-after", "1s"]);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    cluster.nodes[2].kill();
+    let member_count = |node: &NodeProcess| node.status()["members"].as_array().map_or(0, Vec::len);
+    for node in &mut cluster.nodes[..2] {
+        node.wait_until("has forgotten the third", |node| member_count(node) == 2);
+    }
+    cluster.nodes[1].terminate();
+    cluster.nodes[1].wait();
+    cluster.nodes[0].terminate();
+    cluster.nodes[0].wait();
+    cluster.restart(0);
+    cluster.nodes[0].wait_ready();
+    cluster.nodes[0].connect_raw().assert_reply("SET key value", "+OK|");
+}
+
+#[test]
 fn user_is_not_edited_without_a_quorum_and_later_changes_reach_a_node_that_was_away() {
     let mut cluster = ClusterProcess::start(2, &CLUSTER_SECRET_ARGS);
     wait_until_slot_tables_agree(&mut cluster.nodes);

@@ -122,6 +122,11 @@ impl SavedCluster {
         });
         former.sort_by_key(|old| std::cmp::Reverse(old.seen_ms));
         former.truncate(FORMER_MEMBERS_MAX);
+        // Mark a member that was forgotten after `forget-after` as having left, as `rondache forget` does. Otherwise it
+        // would count towards the quorum again after a restart of the cluster.
+        for SavedMember { info, .. } in former.iter_mut().filter(|old| !old.info.is_leaving) {
+            (info.is_leaving, info.version) = (true, info.version.saturating_add(1));
+        }
         members.append(&mut former);
         self.members = members;
     }
