@@ -66,7 +66,7 @@ fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientEr
     let time_left = || timeout.saturating_sub(began.elapsed());
     while let Some(trouble) = unhealthy_reason(target, time_left().max(REPLY_TIMEOUT_MIN))? {
         if began.elapsed() >= timeout {
-            return Err(ClientError::TimedOut(trouble));
+            return Err(ClientError::TimedOut(format!("{trouble}; 'rondache doctor' may know why")));
         }
         if trouble != told {
             let _ = writeln!(io::stderr(), "waiting: {trouble}");

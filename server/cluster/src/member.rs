@@ -109,7 +109,8 @@ impl MemberInfo {
     }
 
     /// Whether this node replaces `other`: it started later, with the same address, configured name or `dir`.
-    pub(crate) fn replaces(&self, other: &Self) -> bool {
+    #[must_use]
+    pub fn replaces(&self, other: &Self) -> bool {
         self.identity.generation > other.identity.generation
             && self.replacement_keys().any(|mine| other.replacement_keys().any(|its| its == mine))
     }

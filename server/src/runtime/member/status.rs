@@ -335,13 +335,9 @@ fn slots_left_to_rebalance(coordinator: &Coordinator, view: &View) -> u32 {
     coordinator.placement_diff().slots_left() as u32
 }
 
-/// Whether this member is dead, and a newer node (alive or dead) has started at the same address.
+/// Whether this member is dead, and a newer node has replaced it, even one that is dead by now.
 fn has_successor(view: &View, member: &Member) -> bool {
-    let is_later = |other: &Member| {
-        other.info.addrs.bus == member.info.addrs.bus
-            && other.info.identity.generation > member.info.identity.generation
-    };
-    !member.may_serve() && view.members.values().any(is_later)
+    !member.may_serve() && view.members.values().any(|other| other.info.replaces(&member.info))
 }
 
 /// The member's state for the status. `is_replaced`: another member has taken the place of this dead one.
@@ -374,6 +370,13 @@ mod tests {
         assert_eq!(state(&dead(true), false, SlotCounts::default()), MemberState::Left);
         assert_eq!(state(&dead(true), false, ONE_OWNED_SLOT), MemberState::Dead);
         assert_eq!(state(&dead(false), false, SlotCounts::default()), MemberState::Dead);
+    }
+
+    #[test]
+    fn of_dead_runs_with_one_dir_only_the_latest_has_no_successor() {
+        let run = |id| Member { info: MemberInfo { dir_id: Some(7), ..info(id, id as u64) }, health: Health::Dead };
+        let view = View { version: 1, members: [1, 2, 3].map(|id| (run(id).info.identity.id, run(id))).into() };
+        assert_eq!([1, 2, 3].map(|id| has_successor(&view, &run(id))), [true, true, false]);
     }
 
     #[test]
