@@ -389,8 +389,14 @@ fn import_goes_on_after_a_value_that_is_too_large() {
     ]);
     wire.assert_reply("SELECT 1|SET later v", "+OK|+OK|");
     assert!(run_cli(&format!("export {} --replace --node {}", file.path().display(), source.addr())).0);
-    let small = NodeProcess::start_standalone(&["--maxmemory", "12mb"]);
-    let (is_done, text) = run_cli(&format!("import {} --node {}", file.path().display(), small.addr()));
-    assert!(!is_done && text.contains("too large for the destination's memory (such as 'jobs')"), "{text}");
-    small.connect_raw().assert_reply("SELECT 1|GET later", "+OK|$1|v|");
+    for (limit, reason) in [
+        (["--maxmemory", "12mb"], "too large for the destination's memory"),
+        (["--proto-max-bulk-len", "1mb"], "or client-query-buffer-limit"),
+        (["--client-query-buffer-limit", "1mb"], "or client-query-buffer-limit"),
+    ] {
+        let small = NodeProcess::start_standalone(&limit);
+        let (is_done, text) = run_cli(&format!("import {} --node {}", file.path().display(), small.addr()));
+        assert!(!is_done && text.contains(&format!("{reason} (such as 'jobs')")), "{text}");
+        small.connect_raw().assert_reply("SELECT 1|GET later", "+OK|$1|v|");
+    }
 }

@@ -2,14 +2,14 @@
 
 use std::{
     fs,
-    net::SocketAddr,
+    net::{SocketAddr, TcpStream},
     process::{Child, Command},
     sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     thread,
 };
 
 use rondache_test_kit::{
-    process::{ClusterProcess, NodeProcess, binary},
+    process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
     programs,
     wire::Wire,
 };
@@ -175,17 +175,18 @@ fn server_that_refuses_psync_is_followed_by_tracking_and_so_is_the_way_back() {
 }
 
 #[test]
-fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_back_empty() {
+fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_back_nearly_empty() {
     let Some((peer, _)) = reference_servers().pop() else { return };
     let (old, mut cluster) = (ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS), ClusterProcess::start(2, &[]));
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, cluster.nodes[0].addr()));
     old.connect_raw().assert_reply("SET first v", "+OK|");
     cluster.nodes[0].terminate();
     cluster.nodes[0].wait();
-    old.connect_raw().assert_reply("SET second v", "+OK|");
+    old.connect_raw().assert_reply("MSET second v third v", "+OK|");
     let mut wire = cluster.nodes[1].connect_raw();
-    wait_until("the write arrives", || wire.query_text("DBSIZE") == "2");
-    let port = old.addr.port().to_string();
+    wait_until("the write arrives", || wire.query_text("DBSIZE") == "3");
+    let (addr, port) = (old.addr, old.addr.port().to_string());
+    import.signal("-STOP");
     drop(old);
     let dir = TempDir::new().unwrap();
     let mut empty = Command::new(peer)
@@ -194,12 +195,34 @@ fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_
         .current_dir(&dir)
         .spawn()
         .unwrap();
-    wait_until("it has seen the source", || {
-        ["without any key", "copied again"].iter().any(|it| import.log().contains(it))
-    });
+    wait_until("the source listens", || TcpStream::connect(addr).is_ok());
+    Wire::connect(addr).assert_reply("SET first new", "+OK|");
+    import.signal("-CONT");
+    wait_until("the import ends", || import.0.try_wait().unwrap().is_some() || wire.query_text("DBSIZE") != "3");
     empty.kill().and_then(|()| empty.wait()).unwrap();
-    assert!(import.log().contains("without any key") && !import.0.wait().unwrap().success(), "{}", import.log());
-    wire.assert_reply("DBSIZE", ":2|");
+    wire.assert_reply("DBSIZE|GET first", ":3|$1|v|");
+    assert!(import.log().contains("with 1 of 3 keys") && !import.0.wait().unwrap().success(), "{}", import.log());
+}
+
+#[test]
+fn way_back_deletes_no_key_at_a_join_or_when_the_cluster_is_lost() {
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let (old, mut cluster) = (ServerProcess::start(&peer, None, &[]), ClusterProcess::start(2, &[]));
+    let (node, other) = (cluster.nodes[0].addr(), cluster.nodes[1].addr());
+    let (is_done, text) = run_cli(&format!("export redis://{other} --node {node}"));
+    assert!(!is_done && text.contains("members of the same cluster"), "{text}");
+    fill(&mut cluster.nodes[0].connect_raw(), 0..100);
+    let mut export = FollowProcess::start(&format!("export redis://{} --node {node}", old.addr));
+    cluster.add();
+    export.wait_for_log("copied again");
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    // Frozen members take over no slot, so the survivor lacks the keys that only these two have.
+    cluster.nodes[1..].iter().for_each(NodeProcess::freeze);
+    cluster.nodes[1..].iter_mut().for_each(NodeProcess::kill);
+    wait_until("the export ends", || export.0.try_wait().unwrap().is_some());
+    assert!(export.log().contains("has no quorum"), "{}", export.log());
+    assert!(!old.connect_raw().query_text("INFO commandstats").contains("cmdstat_unlink"));
+    old.connect_raw().assert_reply("DBSIZE", ":100|");
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! Copies the keys of one source to the destination, and compares them.
 //!
 //! Other clients may write to the destination. So a copier never flushes it, and deletes only what it has written.
+//!
+//! The destination may be the last place that has the keys. So a new copy overwrites the earlier one, and the keys that
+//! the source no longer has are deleted only when it is complete (mark and sweep).
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -41,6 +44,11 @@ const CLOCK_SKEW_TOLERANCE_MS: u64 = 1000;
 const BYTES_PER_COMPRESSION_CHECK: usize = 512 * 1024;
 const COMPRESSION_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// No server can be configured to refuse requests up to this length.
+const REQUEST_LIMIT_MIN: usize = 1024 * 1024;
+/// A bound on the length of a RESTORE request without its key and payload.
+const RESTORE_OVERHEAD_LEN: usize = 128;
+
 /// The error with which a node refuses one large value. The copy skips that key and goes on, because smaller values
 /// still fit. Any other `OOM` error ends the copy.
 const VALUE_TOO_LARGE_ERROR: &[u8] = b"OOM command not allowed: this node has no room for a request or value";
@@ -80,6 +88,12 @@ pub(super) struct Copier<'a> {
     bytes_since_compression_check: usize,
     /// The `name_hash` of each key that this copier has written and not deleted since. Empty if the source is a file.
     written: HashSet<u128>,
+    /// The same for the keys of an earlier copy that the present one has not written yet.
+    leftovers: HashSet<u128>,
+    /// The source's `run_id` when it was last asked. It changes with each restart.
+    source_run_id: Option<String>,
+    /// The longest request that the destination accepts. `None`: no value was long enough to ask for that.
+    request_len_max: Option<usize>,
     /// The function libraries that were written, as a map from source code to name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The written keys of type stream. The tracker copies them again at the end, because changes of consumer groups
@@ -108,6 +122,9 @@ impl<'a> Copier<'a> {
             counted: 0,
             bytes_since_compression_check: 0,
             written: HashSet::new(),
+            leftovers: HashSet::new(),
+            source_run_id: None,
+            request_len_max: None,
             libraries: BTreeMap::new(),
             streams: BTreeSet::new(),
         })
@@ -118,14 +135,22 @@ impl<'a> Copier<'a> {
     }
 
     pub(super) fn has_written(&self, db: usize, key: &[u8]) -> bool {
-        self.written.contains(&name_hash(db, key))
+        let name = name_hash(db, key);
+        self.written.contains(&name) || self.leftovers.contains(&name)
+    }
+
+    /// How many keys this copier has written, and not deleted since.
+    pub(super) fn written_count(&self) -> usize {
+        self.written.len() + self.leftovers.len()
     }
 
     pub(super) fn set_written(&mut self, db: usize, key: &[u8], is_written: bool) {
+        let name = name_hash(db, key);
+        self.leftovers.remove(&name);
         if !is_written {
-            self.written.remove(&name_hash(db, key));
+            self.written.remove(&name);
         } else if self.source.is_some() {
-            self.written.insert(name_hash(db, key));
+            self.written.insert(name);
         }
     }
 
@@ -179,6 +204,11 @@ impl<'a> Copier<'a> {
                 continue;
             }
             match payload.as_ref().and_then(|payload| self.to_destination_format(payload)) {
+                Some(payload) if !self.accepts_request(key.len() + payload.len() + RESTORE_OVERHEAD_LEN) => {
+                    let reason = "they exceed the destination's proto-max-bulk-len or client-query-buffer-limit";
+                    report.record_skipped_key(reason, key);
+                    continue;
+                }
                 Some(payload) => {
                     let deadline = deadline_ms.to_string();
                     let words: [&[u8]; 6] = [b"RESTORE", key, deadline.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
@@ -216,21 +246,42 @@ impl<'a> Copier<'a> {
         Ok(written)
     }
 
-    /// Called after a reconnect, before the copied keys are deleted for a new copy. Fails if the source could not
-    /// replace them: it has restarted without its keys, or no longer lets this user read them.
-    pub(super) fn check_source_can_replace_copy(&mut self) -> Result<()> {
-        if self.written.is_empty() {
-            return Ok(());
+    /// Whether the destination accepts a request of about `len` bytes. It would close the connection at a longer one.
+    fn accepts_request(&mut self, len: usize) -> bool {
+        len <= REQUEST_LIMIT_MIN
+            || len <= *self.request_len_max.get_or_insert_with(|| self.destination.request_len_max())
+    }
+
+    /// Fails if the source has restarted since the last call, and has fewer than half as many keys as the copy.
+    /// Following it would destroy the only copy.
+    fn check_source_has_kept_its_keys(&mut self) -> Result<()> {
+        let (copied, run_id) = (self.written_count() as u64, self.source()?.info_field("server", "run_id")?);
+        if copied > 0 && self.source_run_id != run_id {
+            let source = self.source()?;
+            let keys: u64 = source.key_counts_by_db()?.iter().map(|(_, keys)| keys).sum();
+            if keys * 2 < copied {
+                let problem = format!("has restarted with {keys} of {copied} keys. The copied keys stay");
+                return Err(TransferError::Other(format!("{} {problem}", source.target.node)));
+            }
         }
-        let source = self.source()?;
-        if let Some(&(db, _)) = source.key_counts_by_db()?.first() {
-            let (keys, _) = source.scan(db, b"0")?;
-            return source.dump(db, &keys[..keys.len().min(1)]).map(drop);
+        self.source_run_id = run_id;
+        Ok(())
+    }
+
+    /// With `--follow`, calls `copy`, which must write all keys of the source, and then deletes the keys that only an
+    /// earlier copy had. Without it, only calls `copy`.
+    fn replace_earlier_copy<T>(&mut self, copy: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        if !self.job.transfer.follows {
+            return copy(self);
         }
-        let node = &source.target.node;
-        Err(TransferError::Other(format!(
-            "{node} is back without any key. The copy stays as it was when the link broke"
-        )))
+        self.check_source_has_kept_its_keys()?;
+        self.mark_as_leftovers(None);
+        let copied = copy(self)?;
+        if !self.leftovers.is_empty() {
+            self.source()?.confirm_no_slot_was_cut_off()?;
+        }
+        self.check_source_has_kept_its_keys()?;
+        self.delete_leftovers().map(|()| copied)
     }
 
     /// Converts a DUMP payload to the destination's format. `None`: it is a hash whose fields have all expired.
@@ -298,7 +349,9 @@ impl<'a> Copier<'a> {
             Record::Aux { name: b"repl-stream-db", value } => stream_db = String::from_utf8_lossy(value).parse().ok(),
             Record::Aux { .. } | Record::Size { .. } => {}
         };
-        let rest = read_rdb_in_batches(rdb, other, |db, keys| self.write_and_count_keys(db, keys))?;
+        let rest = self.replace_earlier_copy(|this| {
+            read_rdb_in_batches(rdb, other, |db, keys| this.write_and_count_keys(db, keys))
+        })?;
         self.store_libraries(libraries)?;
         Ok((rest, stream_db.unwrap_or(0)))
     }
@@ -360,27 +413,38 @@ impl<'a> Copier<'a> {
     /// Copies all keys by SCAN, and the libraries. Calls `between` after each batch.
     pub(super) fn copy_all(&mut self, mut between: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
         self.begin_progress_step("copying")?;
-        self.scan_source_values(|this, db, dumped| {
-            this.write_and_count_keys(db, dumped)?;
-            between(this)
+        self.replace_earlier_copy(|this| {
+            this.scan_source_values(|this, db, dumped| {
+                this.write_and_count_keys(db, dumped).and_then(|()| between(this))
+            })
         })?;
         self.copy_libraries()
     }
 
     /// Deletes the keys that this copier has written, in one database or in all.
     pub(super) fn delete_written_keys(&mut self, only: Option<usize>) -> Result<()> {
+        self.mark_as_leftovers(only);
+        self.delete_leftovers()
+    }
+
+    /// Moves the written keys of one database, or of all, to `leftovers`.
+    fn mark_as_leftovers(&mut self, only: Option<usize>) {
         if only.is_none() {
             self.job.report.uncount_copied(std::mem::take(&mut self.counted));
         }
-        self.scan_key_names(false, only, |this, db, keys| {
-            this.write_keys(
-                db,
-                &Vec::from_iter(keys.into_iter().map(|key| DumpedKey { key, payload: None, deadline_ms: 0 })),
-            )
-            .map(drop)
-        })?;
+        self.leftovers.extend(self.written.extract_if(|name| only.is_none_or(|db| db == db_of(*name))));
+    }
+
+    fn delete_leftovers(&mut self) -> Result<()> {
+        for db in BTreeSet::from_iter(self.leftovers.iter().copied().map(db_of)) {
+            self.scan_key_names(false, Some(db), |this, db, mut keys| {
+                keys.retain(|key| this.leftovers.contains(&name_hash(db, key)));
+                let missing = keys.into_iter().map(|key| DumpedKey { key, payload: None, deadline_ms: 0 });
+                this.write_keys(db, &Vec::from_iter(missing)).map(drop)
+            })?;
+        }
         // Also forget the keys that the scan did not find: they have expired or were evicted.
-        self.written.retain(|hash| only.is_some_and(|db| *hash as u32 != db as u32));
+        self.leftovers = HashSet::new();
         Ok(())
     }
 
@@ -473,6 +537,11 @@ impl<'a> Copier<'a> {
 /// A hash of a key's name, with its database in the lowest 32 bits.
 fn name_hash(db: usize, key: &[u8]) -> u128 {
     xxh3_128(key) << 32 | db as u128
+}
+
+/// The database in a [`name_hash`].
+fn db_of(name: u128) -> usize {
+    name as u32 as usize
 }
 
 /// Whether a key exists, and is not about to expire.

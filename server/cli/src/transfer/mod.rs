@@ -152,11 +152,9 @@ fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
 
 fn copy_between_servers(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
     let (mut source, mut destination) = (ServerConnection::connect(from)?, ServerConnection::connect(to)?);
-    if source
-        .info_field("server", "run_id")?
-        .is_some_and(|id| destination.info_field("server", "run_id").ok().flatten() == Some(id))
-    {
-        return Err(TransferError::Other(format!("{} and {} are the same server", from.node, to.node)));
+    if source.has_same_keys_as(&mut destination)? {
+        let problem = "are the same server, or members of the same cluster";
+        return Err(TransferError::Other(format!("{} and {} {problem}", from.node, to.node)));
     }
     if destination.is_cluster() {
         let problem =

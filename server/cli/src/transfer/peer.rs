@@ -96,6 +96,22 @@ impl ServerConnection {
         self.is_rondache
     }
 
+    /// Whether both are the same server, or members of the same Rondache cluster.
+    pub(super) fn has_same_keys_as(&mut self, other: &mut Self) -> Result<bool> {
+        let run_id = self.info_field("server", "run_id")?;
+        let is_same_process = run_id.is_some() && run_id == other.info_field("server", "run_id").ok().flatten();
+        Ok(is_same_process || !self.members.is_empty() && self.cluster_id == other.cluster_id)
+    }
+
+    /// The longest request that the server accepts, in bytes. A limit that this user may not read does not count.
+    pub(super) fn request_len_max(&mut self) -> usize {
+        let limit = |name: &str| match self.query(&[b"CONFIG", b"GET", name.as_bytes()]).ok()? {
+            Value::Array(pair) => str::from_utf8(pair.get(1)?.as_bytes()?).ok()?.parse().ok(),
+            _ => None,
+        };
+        ["proto-max-bulk-len", "client-query-buffer-limit"].into_iter().filter_map(limit).min().unwrap_or(usize::MAX)
+    }
+
     /// By how many ms a deadline read from this server may be off. Without PEXPIRETIME it is estimated from the TTL.
     pub(super) fn deadline_slack_ms(&self) -> u64 {
         if self.has_pexpiretime { 0 } else { 1000 }

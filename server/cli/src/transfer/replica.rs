@@ -78,19 +78,23 @@ type DbAndKey = (usize, Bytes);
 
 /// Copies the source by PSYNC, and with `--follow` also its later writes. Returns `false` if the caller must use SCAN.
 pub(super) fn copy(copier: &mut Copier<'_>, source: &Target) -> Result<bool> {
-    let mut replica = Replica { copier, source, position: None, is_clean: true, keys: OutOfSyncKeys::default() };
+    let mut replica = Replica { copier, source, position: None, keys: OutOfSyncKeys::default() };
     let mut heard = Instant::now();
     loop {
         let before = replica.position.clone();
         let reason = match replica.run_psync_session() {
             Ok(None) => return Ok(true),
-            Ok(Some(refusal)) => return replica.fall_back_to_scan(&format!("it refuses PSYNC ({refusal})")),
+            Ok(Some(refusal)) => {
+                replica.announce_scan(&format!("it refuses PSYNC ({refusal})"));
+                return Ok(false);
+            }
             Err(TransferError::Client(error)) if error.is_transient() => error.to_string(),
             Err(TransferError::Rdb(error @ FileError { fault: FileErrorKind::Cut | FileErrorKind::Io(_), .. })) => {
                 error.to_string()
             }
             Err(TransferError::Rdb(error)) => {
-                return replica.fall_back_to_scan(&format!("its snapshot cannot be read: {error}"));
+                replica.announce_scan(&format!("its snapshot cannot be read: {error}"));
+                return Ok(false);
             }
             Err(error) => return Err(error),
         };
@@ -154,28 +158,15 @@ struct Replica<'r, 'a> {
     source: &'r Target,
     /// The position from which the stream resumes. `None`: a snapshot is needed.
     position: Option<ReplicationPosition>,
-    /// Whether the destination has nothing from an earlier snapshot.
-    is_clean: bool,
     keys: OutOfSyncKeys,
 }
 
 impl Replica<'_, '_> {
-    fn fall_back_to_scan(&mut self, reason: &str) -> Result<bool> {
+    fn announce_scan(&self, reason: &str) {
         self.copier
             .job
             .report
             .print_unless_repeated(&format!("{} is read by SCAN, because {reason}.", self.source.node));
-        self.discard_earlier_copy()?;
-        Ok(false)
-    }
-
-    /// Deletes what an earlier attempt has copied, because the source may have deleted it since.
-    fn discard_earlier_copy(&mut self) -> Result<()> {
-        if !std::mem::replace(&mut self.is_clean, true) && self.copier.job.transfer.follows {
-            self.copier.delete_written_keys(None)?;
-        }
-        self.keys = OutOfSyncKeys::default();
-        Ok(())
     }
 
     /// Replicates until the connection breaks or the copy is complete. Returns `Some(reply)` if the source refuses
@@ -227,17 +218,15 @@ impl Replica<'_, '_> {
 
     /// Copies the source's snapshot. Returns the database in which the replication stream begins.
     fn import_snapshot(&mut self, link: &mut Client) -> Result<usize> {
-        if !self.is_clean {
-            self.copier.check_source_can_replace_copy()?;
+        if self.copier.written_count() > 0 {
             self.copier.job.report.print_unless_repeated(&format!(
                 "{} cannot continue its stream, so all is copied again.",
                 self.source.node
             ));
         }
-        self.discard_earlier_copy()?;
+        self.keys = OutOfSyncKeys::default();
         self.copier.begin_progress_step("copying")?;
         let has_mark = self.read_nonempty_line(link)?.starts_with("$EOF:");
-        self.is_clean = false;
         let (rest, db) = self.copier.import_rdb(link)?;
         link.put_back(&rest);
         let mut mark = [0; EOF_MARK_LEN];

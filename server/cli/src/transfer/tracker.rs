@@ -79,9 +79,8 @@ impl Tracker {
 pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
     let (job, mut broken) = (copier.job, None::<Instant>);
     loop {
-        let reason = match Tracker::connect(source)
-            .and_then(|mut tracker| copy_and_track_changes(copier, &mut tracker, source, broken.take().is_some()))
-        {
+        let tracker = Tracker::connect(source).inspect(|_| broken = None);
+        let reason = match tracker.and_then(|mut tracker| copy_and_track_changes(copier, &mut tracker, source)) {
             Err(TransferError::Client(error)) if error.is_transient() => error.to_string(),
             ended => return ended,
         };
@@ -94,18 +93,9 @@ pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
     }
 }
 
-/// Copies all keys and then their changes, until the tracker's connection breaks or this tool is stopped. `has_old`:
-/// the destination has keys from an earlier attempt, which are deleted first.
-fn copy_and_track_changes(
-    copier: &mut Copier<'_>,
-    tracker: &mut Tracker,
-    source: &Target,
-    mut has_old: bool,
-) -> Result<()> {
+/// Copies all keys and then their changes, until the tracker's connection breaks or this tool is stopped.
+fn copy_and_track_changes(copier: &mut Copier<'_>, tracker: &mut Tracker, source: &Target) -> Result<()> {
     let job = copier.job;
-    if has_old {
-        copier.check_source_can_replace_copy()?;
-    }
     // A cluster invalidates all keys when tracking starts. Consume that message now: if it arrived during the copy, all
     // keys would be copied again.
     thread::sleep(INVALIDATION_WAIT);
@@ -113,9 +103,6 @@ fn copy_and_track_changes(
     tracker.is_flushed = true;
     loop {
         if std::mem::take(&mut tracker.is_flushed) {
-            if std::mem::replace(&mut has_old, true) {
-                copier.delete_written_keys(None)?;
-            }
             copier.copy_all(|_| tracker.drain_invalidations())?;
             job.report.begin_following(&source.node);
         }
