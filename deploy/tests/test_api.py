@@ -13,7 +13,7 @@ EVERYTHING = [
     "persistence.enabled=true", "autoscaling.enabled=true", "networkPolicy.enabled=true", "zone.lookUp=true",
     "monitoring.dashboard=true", "podLabels.team=shop", "nodeSelector.pool=cache",
     "service.type=LoadBalancer", "service.annotations.scheme=internal", "service.loadBalancerSourceRanges={10.0.0.0/8}",
-    "resources.limits.cpu=2", "resources.limits.memory=512Mi", "extraEnv[0].name=TZ", "extraEnv[0].value=UTC",
+    "service.nodePorts.redis=30379", "resources.limits.cpu=2", "resources.limits.memory=512Mi", "extraEnv[0].name=TZ", "extraEnv[0].value=UTC",
     "extraVolumes[0].name=audit", "extraVolumes[0].emptyDir.sizeLimit=1Gi",
     "extraVolumeMounts[0].name=audit", "extraVolumeMounts[0].mountPath=/audit",
     "invalidator.enabled=true", "invalidator.secret=postgres", "invalidator.config=[tables]",

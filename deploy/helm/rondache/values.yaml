@@ -24,6 +24,8 @@ service:
   externalTrafficPolicy: ""
   loadBalancerClass: ""
   loadBalancerSourceRanges: []
+  # Fixed ports on the machines, such as `redis: 30379`, for the types NodePort and LoadBalancer.
+  nodePorts: {}
 
 # Any setting of docs/configuration.md, such as `write-acks: 1` or `shield-rules: "page:"`.
 config: {}

@@ -9,7 +9,7 @@ metadata:
   {{- $topology := ternary (dict) (dict "service.kubernetes.io/topology-mode" "Auto") $prefers }}
   annotations: {{ mergeOverwrite $topology ($service.annotations | default dict) | toJson }}
 spec:
-  {{- range $key, $value := omit $service "annotations" }}
+  {{- range $key, $value := omit $service "annotations" "nodePorts" }}
   {{- if $value }}
   {{ $key }}: {{ toJson $value }}
   {{- end }}
@@ -22,7 +22,7 @@ spec:
   ports:
     {{- range $name, $port := include "rondache.clientPorts" . | fromYaml }}
     {{- if not (hasSuffix "replica" $name) }}
-    - { name: {{ $name }}, port: {{ $port }} }
+    - { name: {{ $name }}, port: {{ $port }}{{ with get ($service.nodePorts | default dict) $name }}, nodePort: {{ . }}{{ end }} }
     {{- end }}
     {{- end }}
 ---
