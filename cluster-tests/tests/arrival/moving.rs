@@ -201,7 +201,21 @@ fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_
     wait_until("the import ends", || import.0.try_wait().unwrap().is_some() || wire.query_text("DBSIZE") != "3");
     empty.kill().and_then(|()| empty.wait()).unwrap();
     wire.assert_reply("DBSIZE|GET first", ":3|$1|v|");
-    assert!(import.log().contains("with 1 of 3 keys") && !import.0.wait().unwrap().success(), "{}", import.log());
+    assert!(import.log().contains("only 1 of 3 keys") && !import.0.wait().unwrap().success(), "{}", import.log());
+}
+
+#[test]
+fn import_keeps_its_copy_if_the_source_becomes_the_replica_of_an_empty_master() {
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let [old, empty] = [(); 2].map(|()| ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS));
+    let node = NodeProcess::start_standalone(&[]);
+    fill(&mut old.connect_raw(), 0..10);
+    let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    old.connect_raw().assert_reply(&format!("REPLICAOF 127.0.0.1 {}", empty.addr.port()), "+OK|");
+    let mut wire = node.connect_raw();
+    wait_until("the import ends", || import.0.try_wait().unwrap().is_some() || wire.query_text("DBSIZE") != "10");
+    wire.assert_reply("DBSIZE", ":10|");
+    assert!(import.log().contains("only 0 of 10 keys"), "{}", import.log());
 }
 
 #[test]

@@ -90,8 +90,6 @@ pub(super) struct Copier<'a> {
     written: HashSet<u128>,
     /// The same for the keys of an earlier copy that the present one has not written yet.
     leftovers: HashSet<u128>,
-    /// The source's `run_id` when it was last asked. It changes with each restart.
-    source_run_id: Option<String>,
     /// The longest request that the destination accepts. `None`: no value was long enough to ask for that.
     request_len_max: Option<usize>,
     /// The function libraries that were written, as a map from source code to name.
@@ -123,7 +121,6 @@ impl<'a> Copier<'a> {
             bytes_since_compression_check: 0,
             written: HashSet::new(),
             leftovers: HashSet::new(),
-            source_run_id: None,
             request_len_max: None,
             libraries: BTreeMap::new(),
             streams: BTreeSet::new(),
@@ -203,12 +200,12 @@ impl<'a> Copier<'a> {
             if payload.is_some() && !self.check_db_or_report_key(db, key) {
                 continue;
             }
-            match payload.as_ref().and_then(|payload| self.to_destination_format(payload)) {
-                Some(payload) if !self.accepts_request(key.len() + payload.len() + RESTORE_OVERHEAD_LEN) => {
-                    let reason = "they exceed the destination's proto-max-bulk-len or client-query-buffer-limit";
-                    report.record_skipped_key(reason, key);
-                    continue;
-                }
+            let mut converted = payload.as_ref().and_then(|payload| self.to_destination_format(payload));
+            if converted.take_if(|it| !self.accepts_request(key.len() + it.len() + RESTORE_OVERHEAD_LEN)).is_some() {
+                let reason = "they exceed the destination's proto-max-bulk-len or client-query-buffer-limit";
+                report.record_skipped_key(reason, key);
+            }
+            match converted {
                 Some(payload) => {
                     let deadline = deadline_ms.to_string();
                     let words: [&[u8]; 6] = [b"RESTORE", key, deadline.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
@@ -252,20 +249,16 @@ impl<'a> Copier<'a> {
             || len <= *self.request_len_max.get_or_insert_with(|| self.destination.request_len_max())
     }
 
-    /// Fails if the source has restarted since the last call, and has fewer than half as many keys as the copy.
-    /// Following it would destroy the only copy.
-    fn check_source_has_kept_its_keys(&mut self) -> Result<()> {
-        let (copied, run_id) = (self.written_count() as u64, self.source()?.info_field("server", "run_id")?);
-        if copied > 0 && self.source_run_id != run_id {
-            let source = self.source()?;
-            let keys: u64 = source.key_counts_by_db()?.iter().map(|(_, keys)| keys).sum();
-            if keys * 2 < copied {
-                let problem = format!("has restarted with {keys} of {copied} keys. The copied keys stay");
-                return Err(TransferError::Other(format!("{} {problem}", source.target.node)));
-            }
+    /// Call this after a broken link. Fails if the source has fewer than half as many keys as the copy: it, or its
+    /// master, may have restarted without them. Following it would then destroy the only copy.
+    pub(super) fn check_source_has_kept_its_keys(&mut self) -> Result<()> {
+        let (copied, source) = (self.written_count() as u64, self.source()?);
+        let keys: u64 = source.key_counts_by_db()?.iter().map(|(_, keys)| keys).sum();
+        if keys * 2 >= copied {
+            return Ok(());
         }
-        self.source_run_id = run_id;
-        Ok(())
+        let node = &source.target.node;
+        Err(TransferError::Other(format!("{node} is back with only {keys} of {copied} keys. The copied keys stay")))
     }
 
     /// With `--follow`, calls `copy`, which must write all keys of the source, and then deletes the keys that only an
@@ -274,13 +267,11 @@ impl<'a> Copier<'a> {
         if !self.job.transfer.follows {
             return copy(self);
         }
-        self.check_source_has_kept_its_keys()?;
         self.mark_as_leftovers(None);
         let copied = copy(self)?;
         if !self.leftovers.is_empty() {
             self.source()?.confirm_no_slot_was_cut_off()?;
         }
-        self.check_source_has_kept_its_keys()?;
         self.delete_leftovers().map(|()| copied)
     }
 
@@ -410,13 +401,16 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    /// Copies all keys by SCAN, and the libraries. Calls `between` after each batch.
+    /// Copies all keys by SCAN, and the libraries. Calls `between` after each batch, and once more before leftovers are
+    /// deleted. An error of it keeps them, for example if the source has restarted under the scan.
     pub(super) fn copy_all(&mut self, mut between: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
         self.begin_progress_step("copying")?;
         self.replace_earlier_copy(|this| {
             this.scan_source_values(|this, db, dumped| {
-                this.write_and_count_keys(db, dumped).and_then(|()| between(this))
-            })
+                this.write_and_count_keys(db, dumped)?;
+                between(this)
+            })?;
+            between(this)
         })?;
         self.copy_libraries()
     }

@@ -219,6 +219,7 @@ impl Replica<'_, '_> {
     /// Copies the source's snapshot. Returns the database in which the replication stream begins.
     fn import_snapshot(&mut self, link: &mut Client) -> Result<usize> {
         if self.copier.written_count() > 0 {
+            self.copier.check_source_has_kept_its_keys()?;
             self.copier.job.report.print_unless_repeated(&format!(
                 "{} cannot continue its stream, so all is copied again.",
                 self.source.node

@@ -96,6 +96,7 @@ pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
 /// Copies all keys and then their changes, until the tracker's connection breaks or this tool is stopped.
 fn copy_and_track_changes(copier: &mut Copier<'_>, tracker: &mut Tracker, source: &Target) -> Result<()> {
     let job = copier.job;
+    copier.check_source_has_kept_its_keys()?;
     // A cluster invalidates all keys when tracking starts. Consume that message now: if it arrived during the copy, all
     // keys would be copied again.
     thread::sleep(INVALIDATION_WAIT);
