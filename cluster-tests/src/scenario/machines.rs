@@ -29,10 +29,18 @@ pub(super) fn start_node_on_machine(
     further: &[&str],
 ) -> NodeProcess {
     let addr = SocketAddr::new(network.addr(machine), PORT);
+    NodeProcess::start_with(network.command(machine, &binary()), addr, &arguments(seed, further))
+}
+
+/// Starts the stopped node of a machine again, without seeds.
+pub fn start_again(network: &Network, machine: usize, node: &mut NodeProcess, further: &[&str]) {
+    node.start_again_with(network.command(machine, &binary()), &arguments(None, further));
+}
+
+fn arguments(seed: Option<&str>, further: &[&str]) -> Vec<String> {
     let join = seed.map(|seed| ["--join", seed]);
     let arguments = ["--cluster-secret", "the secret of isolated nodes", "--protected-mode", "no"]
         .iter()
         .chain(join.iter().flatten());
-    let arguments: Vec<String> = arguments.chain(further).map(|&word| word.to_owned()).collect();
-    NodeProcess::start_with(network.command(machine, &binary()), addr, &arguments)
+    arguments.chain(further).map(|&word| word.to_owned()).collect()
 }

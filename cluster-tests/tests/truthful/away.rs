@@ -133,6 +133,31 @@ fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
+fn node_that_is_cut_off_during_a_stop_of_the_others_brings_no_deleted_key_back() {
+    for heals_first in [true, false] {
+        // Until the node is forgotten, the stop waits for it.
+        let arguments = ["--forget-after", "2s"];
+        let Some(mut machines) = Machines::start(3, &arguments) else { return };
+        machines.partition_off_first_machines(1);
+        run_on_keys(&machines.nodes[1], "DEL", 0..1_000, None);
+        machines.nodes[1..].iter().for_each(NodeProcess::terminate);
+        machines.nodes[1..].iter_mut().for_each(|node| assert!(node.wait().success()));
+        heals_first.then(|| machines.heal(1));
+        (1..3).for_each(|at| machines::start_again(&machines.network, at, &mut machines.nodes[at], &arguments));
+        if !heals_first {
+            machines.nodes[1..].iter_mut().for_each(NodeProcess::wait_ready);
+            assert_eq!(count_keys_with_value(&machines.nodes[1], 0..3_000, "old"), 2_000);
+            machines.heal(1);
+        }
+        machines.nodes.iter_mut().for_each(|node| node.wait_settled(3));
+        machines.nodes[0].wait_until("has no deleted key", |node| count_keys_with_value(node, 0..1_000, "old") == 0);
+        wait_until_slot_tables_agree(&mut machines.nodes);
+        assert_eq!(count_keys_with_value(&machines.nodes[1], 0..1_000, "old"), 0, "heals first: {heals_first}");
+    }
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
 fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
     let Some(mut machines) = Machines::start(3, &["--write-acks", "1"]) else { return };
     let mut consumers: Vec<Wire> = (0..30).map(|_| machines.nodes[0].connect_raw()).collect();

@@ -303,6 +303,7 @@ impl Coordination {
     }
 
     pub(crate) fn on_control_message(&mut self, from: Identity, message: Control) {
+        self.check_if_member_missed_stop(from);
         match message {
             Control::Coordinator(message) => {
                 if !matches!(message, CoordinatorMessage::Digest(_)) {

@@ -180,6 +180,20 @@ impl Coordination {
         }
     }
 
+    /// Checks whether `member` has been running since before the cluster's stop, in which it took no part. Its claims
+    /// outrank restored ones, but no change list can tell it what clients deleted while it was away. So all members
+    /// delete their strings and hashes, as for outdated snapshots.
+    pub(super) fn check_if_member_missed_stop(&mut self, member: Identity) {
+        let missed_stop = &mut self.restart.last_run_files.missed_stop;
+        if let Some(at) =
+            missed_stop.iter().position(|missed| *missed == member).filter(|_| self.view.is_alive(&member))
+        {
+            missed_stop.swap_remove(at);
+            self.broadcast(RestartMessage::Outdated);
+            self.on_snapshots_outdated();
+        }
+    }
+
     pub(super) fn on_snapshots_outdated(&mut self) {
         self.restart.loaded = None;
         let whole = (0..DATABASES).filter_map(|db| self.node.store.database(db).whole_slot());

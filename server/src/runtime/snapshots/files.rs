@@ -24,7 +24,7 @@ use rondache_node::peers::{
     saved,
     saved::{ClusterFile, SavedCluster, SavedMember},
 };
-use rondache_protocol::bus::identity::ClusterId;
+use rondache_protocol::bus::identity::{ClusterId, Identity};
 use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};
 
@@ -182,6 +182,9 @@ pub(crate) struct LastRunFiles {
     pub(crate) snapshot: Option<FoundSnapshot>,
     /// Why snapshots cannot be used.
     pub(crate) refusals: Vec<String>,
+    /// The members that took no part in the stop at which the snapshot was saved. If one of them is still running, it
+    /// was cut off or frozen then, and lacks the last changes before that stop.
+    pub(crate) missed_stop: Vec<Identity>,
 }
 
 impl LastRunFiles {
@@ -191,7 +194,7 @@ impl LastRunFiles {
     /// # Errors
     /// The node is alone, and cannot use its `dump.rdb`. It must not start then, because it would replace the file.
     pub(crate) fn find(settings: &Settings, saved: Option<&mut ClusterFile>) -> Result<Self, String> {
-        let before = saved.and_then(|saved| saved.before.as_mut());
+        let mut before = saved.and_then(|saved| saved.before.as_mut());
         let is_alone =
             settings.cluster.join.is_empty() && before.as_ref().is_none_or(|before| before.members.is_empty());
         let mut last_run_files =
@@ -207,7 +210,7 @@ impl LastRunFiles {
             let (at_ms, stayed) = ended.unwrap_or_default();
             // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
             // back, and count for the quorum.
-            for SavedMember { info, .. } in before.into_iter().flat_map(|before| &mut before.members) {
+            for SavedMember { info, .. } in before.iter_mut().flat_map(|before| &mut before.members) {
                 info.is_leaving &= NodeRun::of(info).is_none_or(|run| !stayed.contains(&run));
             }
             last_run_files.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
@@ -217,6 +220,12 @@ impl LastRunFiles {
         if let Some(stop) = node_file_path(settings, "rdb").filter(|stop| disk::exists(stop)) {
             let has_successor = is_alone && modified(&dump) > modified(&stop);
             last_run_files.accept_or_refuse_snapshot(settings, &stop, has_successor)?;
+            if let Some((header, before)) = last_run_files.offer.snapshot.as_ref().zip(before) {
+                let known = before.members.iter().map(|member| &member.info);
+                let took_part = |dir_id| header.members.iter().any(|run| Some(run.dir_id) == dir_id);
+                let missed = known.filter(|info| info.identity.generation < header.saved_ms && !took_part(info.dir_id));
+                last_run_files.missed_stop = missed.map(|info| info.identity).collect();
+            }
             if !has_successor {
                 if is_alone && disk::exists(&dump) {
                     tracing::warn!("{} is not loaded, because {} is newer", dump.display(), stop.display());
