@@ -220,7 +220,9 @@ impl LastRunFiles {
         if let Some(stop) = node_file_path(settings, "rdb").filter(|stop| disk::exists(stop)) {
             let has_successor = is_alone && modified(&dump) > modified(&stop);
             last_run_files.accept_or_refuse_snapshot(settings, &stop, has_successor)?;
-            if let Some((header, before)) = last_run_files.offer.snapshot.as_ref().zip(before) {
+            // If this node stopped without a quorum, it is the one that was away, and the others' keys are current.
+            let Offer { snapshot, was_cut_off, .. } = &last_run_files.offer;
+            if let (Some(header), Some(before), false) = (snapshot, before, was_cut_off) {
                 let known = before.members.iter().map(|member| &member.info);
                 let took_part = |dir_id| header.members.iter().any(|run| Some(run.dir_id) == dir_id);
                 let missed = known.filter(|info| info.identity.generation < header.saved_ms && !took_part(info.dir_id));
