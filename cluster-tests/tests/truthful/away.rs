@@ -158,6 +158,25 @@ fn node_that_is_cut_off_during_a_stop_of_the_others_brings_no_deleted_key_back()
 
 #[test]
 #[ignore = ".ci/ignored incidents"]
+fn node_that_is_restarted_behind_a_rejecting_firewall_deletes_no_key() {
+    let Some(mut machines) = Machines::start(3, &[]) else { return };
+    let (network, node) = (&machines.network, &mut machines.nodes[0]);
+    let rules = "nft add table inet wall; add chain inet wall out { type filter hook output priority 0; }; \
+        add rule inet wall out tcp dport 16379 reject with tcp reset; \
+        add rule inet wall out tcp sport 16379 tcp flags & rst == 0 drop; add rule inet wall out udp dport 16379 drop";
+    network.run(0, rules).expect("a firewall");
+    wait_for_live_members(node, 1);
+    node.terminate();
+    assert!(node.wait().success() && node.log().contains("is saved"), "{}", node.log_tail());
+    network.run(0, "nft delete table inet wall").expect("no firewall");
+    machines::start_again(network, 0, node, &[]);
+    machines.nodes.iter_mut().for_each(|node| node.wait_settled(3));
+    wait_until_slot_tables_agree(&mut machines.nodes);
+    assert_eq!(count_keys_with_value(&machines.nodes[0], 0..3_000, "old"), 3_000);
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
 fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
     let Some(mut machines) = Machines::start(3, &["--write-acks", "1"]) else { return };
     let mut consumers: Vec<Wire> = (0..30).map(|_| machines.nodes[0].connect_raw()).collect();
