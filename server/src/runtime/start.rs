@@ -8,7 +8,7 @@
 use std::{
     io,
     net::{Ipv4Addr, SocketAddr},
-    os::{fd::OwnedFd, unix::fs::FileTypeExt},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -334,30 +334,12 @@ pub fn load_and_validate_settings(settings: &mut Settings) -> Result<Vec<Seed>, 
     let logs = [("audit-log", &settings.audit_log), ("logfile", &settings.process.log_file)];
     for (setting, name) in logs.into_iter().filter(|(_, name)| !["", "stdout"].contains(&name.as_str())) {
         let path = Path::new(name);
-        check_is_writable(path).map_err(|source| StartError::Log { setting, path: path.to_owned(), source })?;
-    }
-    if !settings.unix_socket.is_empty() {
-        check_socket_path(Path::new(&settings.unix_socket))
-            .map_err(|source| StartError::BindUnix { path: settings.unix_socket.clone(), source })?;
+        let folder = path.parent().filter(|folder| *folder != "").unwrap_or(Path::new("."));
+        rustix::fs::access(if path.exists() { path } else { folder }, Access::WRITE_OK)
+            .map_err(|errno| StartError::Log { setting, path: path.to_owned(), source: errno.into() })?;
     }
     LoadedTlsConfig::load(settings)?;
     Ok(seeds)
-}
-
-/// Checks that this process may write the file, or create it.
-fn check_is_writable(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| *folder != "").unwrap_or(Path::new("."));
-    Ok(rustix::fs::access(if path.exists() { path } else { folder }, Access::WRITE_OK)?)
-}
-
-/// Checks that a Unix socket can be made at `path`, unless there is one already. That may be this node's own.
-fn check_socket_path(path: &Path) -> io::Result<()> {
-    socket2::SockAddr::unix(path)?;
-    match path.symlink_metadata() {
-        Ok(file) if file.file_type().is_socket() => Ok(()),
-        Ok(_) => Err(io::ErrorKind::AddrInUse.into()),
-        Err(_) => check_is_writable(path),
-    }
 }
 
 /// Refuses a Redis configuration that relies on features that this node lacks.

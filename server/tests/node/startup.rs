@@ -216,9 +216,8 @@ fn node_that_would_join_other_machines_without_a_secret_names_the_variable() {
 fn check_reports_mistakes_and_starts_no_node() {
     assert_eq!(run(&["check", "--maxmemory", "1gb"]).status.code(), Some(0));
     assert_eq!(run(&["check", "--maxmemory", "much"]).status.code(), Some(2));
-    let files = ["--aclfile", "--audit-log", "--logfile", "--unixsocket"].map(|flag| [flag, "/nowhere/file"]);
-    let long = "s".repeat(200);
-    for mistake in files.into_iter().chain([["--tls-port", "6380"], ["--unixsocket", "/"], ["--unixsocket", &long]]) {
+    let files = ["--aclfile", "--audit-log", "--logfile"].map(|flag| [flag, "/nowhere/file"]);
+    for mistake in files.into_iter().chain([["--tls-port", "6380"]]) {
         assert_eq!(run(&["check", mistake[0], mistake[1]]).status.code(), Some(1), "{mistake:?}");
     }
 }
