@@ -219,12 +219,35 @@ fn import_keeps_its_copy_if_the_source_becomes_the_replica_of_an_empty_master() 
 }
 
 #[test]
+fn lists_that_were_emptied_do_not_count_as_keys_that_the_source_has_lost() {
+    let Some((peer, _)) = reference_servers().pop() else { return };
+    let (old, node) = (ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS), NodeProcess::start_standalone(&[]));
+    let (mut source, mut wire) = (old.connect_raw(), node.connect_raw());
+    (0..10).for_each(|at| source.assert_reply(&format!("RPUSH list:{at} job"), ":1|"));
+    let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+    (1..10).for_each(|at| source.assert_reply(&format!("LPOP list:{at}"), "$3|job|"));
+    wait_until("the pops arrive", || wire.query_text("DBSIZE") == "1");
+    // After SWAPDB the import needs a new snapshot.
+    source.assert_reply("SWAPDB 0 1", "+OK|");
+    import.wait_for_log("copied again");
+    wait_until("all is copied", || key_counts(node.addr()) == key_counts(old.addr));
+    import.stop_and_assert_verified();
+}
+
+#[test]
+fn copy_within_one_cluster_is_refused() {
+    let cluster = ClusterProcess::start(2, &[]);
+    for node in &cluster.nodes {
+        let (is_done, text) = run_cli(&format!("export redis://{} --node {}", node.addr(), cluster.nodes[0].addr()));
+        assert!(!is_done && text.contains("members of the same cluster"), "{text}");
+    }
+}
+
+#[test]
 fn way_back_deletes_no_key_at_a_join_or_when_the_cluster_is_lost() {
     let Some((peer, _)) = reference_servers().pop() else { return };
     let (old, mut cluster) = (ServerProcess::start(&peer, None, &[]), ClusterProcess::start(2, &[]));
-    let (node, other) = (cluster.nodes[0].addr(), cluster.nodes[1].addr());
-    let (is_done, text) = run_cli(&format!("export redis://{other} --node {node}"));
-    assert!(!is_done && text.contains("members of the same cluster"), "{text}");
+    let node = cluster.nodes[0].addr();
     fill(&mut cluster.nodes[0].connect_raw(), 0..100);
     let mut export = FollowProcess::start(&format!("export redis://{} --node {node}", old.addr));
     cluster.add();

@@ -252,8 +252,10 @@ impl<'a> Copier<'a> {
     /// Call this after a broken link. Fails if the source has fewer than half as many keys as the copy: it, or its
     /// master, may have restarted without them. Following it would then destroy the only copy.
     pub(super) fn check_source_has_kept_its_keys(&mut self) -> Result<()> {
-        let (copied, source) = (self.written_count() as u64, self.source()?);
-        let keys: u64 = source.key_counts_by_db()?.iter().map(|(_, keys)| keys).sum();
+        // Some of the written keys may be gone: they have expired, or a pop has emptied them.
+        let copied = self.destination.key_count()?.min(self.written_count() as u64);
+        let source = self.source()?;
+        let keys = source.key_count()?;
         if keys * 2 >= copied {
             return Ok(());
         }
@@ -396,7 +398,7 @@ impl<'a> Copier<'a> {
 
     /// Starts a step of the progress report, with the source's number of keys as its total.
     pub(super) fn begin_progress_step(&mut self, step: &'static str) -> Result<()> {
-        let keys = self.source()?.key_counts_by_db()?.iter().map(|(_, keys)| keys).sum();
+        let keys = self.source()?.key_count()?;
         self.job.report.begin_step(step, keys);
         Ok(())
     }

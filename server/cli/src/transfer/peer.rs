@@ -255,6 +255,11 @@ impl ServerConnection {
         Ok(counts.into_iter().filter(|(_, keys)| *keys > 0).collect())
     }
 
+    /// The number of keys in all databases.
+    pub(super) fn key_count(&mut self) -> Result<u64> {
+        Ok(self.key_counts_by_db()?.iter().map(|(_, keys)| keys).sum())
+    }
+
     /// Runs one SCAN. Returns key names and the next cursor, which is `None` at the end. The first cursor is 0.
     pub(super) fn scan(&mut self, db: usize, cursor: &[u8]) -> Result<(Vec<Bytes>, Option<Bytes>)> {
         let Value::Array(reply) = self.query_in_db(db, &[b"SCAN", cursor, b"COUNT", SCAN_COUNT])? else {
