@@ -1,6 +1,9 @@
 //! Partitions and freezes of real processes. These tests are slow, and most need root: see CONTRIBUTING.md.
 
-use std::time::{Duration, Instant};
+use std::{
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 use rondache_cluster_tests::{netns::Network, scenario::machines};
 use rondache_test_kit::{
@@ -46,6 +49,16 @@ impl Machines {
     fn heal(&self, side: usize) {
         self.pairs_across_partition(side)
             .for_each(|(left, right)| self.network.restore_link(left, right).expect("a heal"));
+    }
+
+    /// Stops these machines' nodes together, with SIGTERM.
+    fn stop(&mut self, machines: Range<usize>) {
+        self.nodes[machines.clone()].iter().for_each(NodeProcess::terminate);
+        self.nodes[machines].iter_mut().for_each(|node| assert!(node.wait().success(), "{}", node.log_tail()));
+    }
+
+    fn start_again(&mut self, stopped: Range<usize>, arguments: &[&str]) {
+        stopped.for_each(|at| machines::start_again(&self.network, at, &mut self.nodes[at], arguments));
     }
 }
 
@@ -131,29 +144,54 @@ fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
     );
 }
 
+/// Until a cut-off node is forgotten, a stop of the others waits for it.
+const FORGET_SOON: [&str; 2] = ["--forget-after", "2s"];
+const MISSED_STOP_WARNING: &str = "was away while the cluster was stopped";
+
+/// Three machines, of which the first is cut off. The two others have deleted 1,000 keys, and then stopped.
+fn machines_after_missed_stop() -> Option<Machines> {
+    let mut machines = Machines::start(3, &FORGET_SOON)?;
+    machines.partition_off_first_machines(1);
+    run_on_keys(&machines.nodes[1], "DEL", 0..1_000, None);
+    machines.stop(1..3);
+    Some(machines)
+}
+
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn node_that_is_cut_off_during_a_stop_of_the_others_brings_no_deleted_key_back() {
-    for heals_first in [true, false] {
-        // Until the node is forgotten, the stop waits for it.
-        let arguments = ["--forget-after", "2s"];
-        let Some(mut machines) = Machines::start(3, &arguments) else { return };
-        machines.partition_off_first_machines(1);
-        run_on_keys(&machines.nodes[1], "DEL", 0..1_000, None);
-        machines.nodes[1..].iter().for_each(NodeProcess::terminate);
-        machines.nodes[1..].iter_mut().for_each(|node| assert!(node.wait().success()));
-        heals_first.then(|| machines.heal(1));
-        (1..3).for_each(|at| machines::start_again(&machines.network, at, &mut machines.nodes[at], &arguments));
-        if !heals_first {
-            machines.nodes[1..].iter_mut().for_each(NodeProcess::wait_ready);
-            assert_eq!(count_keys_with_value(&machines.nodes[1], 0..3_000, "old"), 2_000);
-            machines.heal(1);
-        }
-        machines.nodes.iter_mut().for_each(|node| node.wait_settled(3));
+    let Some(mut machines) = machines_after_missed_stop() else { return };
+    machines.heal(1);
+    for at in 1..3 {
+        machines.start_again(at..at + 1, &FORGET_SOON);
+        machines.nodes[..=at].iter_mut().for_each(|node| node.wait_settled(at + 1));
         machines.nodes[0].wait_until("has no deleted key", |node| count_keys_with_value(node, 0..1_000, "old") == 0);
-        wait_until_slot_tables_agree(&mut machines.nodes);
-        assert_eq!(count_keys_with_value(&machines.nodes[1], 0..1_000, "old"), 0, "heals first: {heals_first}");
     }
+    wait_until_slot_tables_agree(&mut machines.nodes);
+    assert_eq!(count_keys_with_value(&machines.nodes[1], 0..1_000, "old"), 0);
+    assert_eq!(machines.nodes[0].log().matches(MISSED_STOP_WARNING).count(), 1, "one deletion is enough");
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn restarts_before_and_after_the_return_of_a_node_that_missed_a_stop_bring_no_deleted_key_back() {
+    let Some(mut machines) = machines_after_missed_stop() else { return };
+    machines.start_again(1..3, &FORGET_SOON);
+    // After a rolling restart, no process is left that has loaded a snapshot.
+    for at in 1..3 {
+        machines.nodes[1..].iter_mut().for_each(|node| node.wait_settled(2));
+        machines.stop(at..at + 1);
+        machines.start_again(at..at + 1, &FORGET_SOON);
+    }
+    machines.nodes[1..].iter_mut().for_each(|node| node.wait_settled(2));
+    assert_eq!(count_keys_with_value(&machines.nodes[1], 0..3_000, "old"), 2_000);
+    machines.heal(1);
+    machines.nodes[0].wait_until("has begun the deletion", |node| node.log().contains(MISSED_STOP_WARNING));
+    machines.nodes.iter_mut().for_each(|node| wait_for_live_members(node, 3));
+    machines.stop(0..3);
+    machines.start_again(0..3, &FORGET_SOON);
+    machines.nodes.iter_mut().for_each(|node| node.wait_settled(3));
+    assert_eq!(count_keys_with_value(&machines.nodes[1], 0..1_000, "old"), 0);
 }
 
 #[test]

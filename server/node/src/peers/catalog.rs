@@ -203,6 +203,12 @@ fn removed_password_key() -> ItemKey {
     (Kind::Configured, "removed password".to_owned())
 }
 
+/// The key of the entry that lists the members which have missed a stop of the cluster, the latest first. Each is a word
+/// `ID-GENERATION:STOP`. Release 0.1 forwards the entry unchanged.
+pub(super) fn missed_stop_key() -> ItemKey {
+    (Kind::Configured, "missed stop".to_owned())
+}
+
 fn default_user_key() -> ItemKey {
     (Kind::User, DEFAULT_USER.to_owned())
 }

@@ -15,7 +15,8 @@ use tokio::sync::Notify;
 
 use super::{
     catalog::{
-        Catalog, Change, ConfiguredHashes, ItemKey, Kind, SavedCatalog, cluster_version_entry, split_into_messages,
+        Catalog, Change, ConfiguredHashes, ItemKey, Kind, SavedCatalog, cluster_version_entry, missed_stop_key,
+        split_into_messages,
     },
     version::{self, UpgradeTimer},
 };
@@ -25,6 +26,8 @@ use super::{
 const LIBRARY_SYNC_DELAY_MS: u64 = 2_000;
 /// How long a command waits for a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The largest number of members that the catalog lists as having missed a stop. The oldest are dropped first.
+const MISSED_STOP_MEMBERS_MAX: usize = 256;
 
 /// A message between the catalogs of two members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,6 +178,26 @@ impl SharedCatalog {
         std::mem::take(&mut state.code).into_iter().map(with_text).map(|(text, item)| (item, text)).collect()
     }
 
+    /// Records that `members` have missed the stop with the id `stop`. Each finds that out by [`Self::stop_missed_by`]
+    /// when it is back, even if all other nodes have been replaced by then.
+    pub fn record_missed_stop(&self, members: &[Identity], stop: u64) {
+        let (state, prefixes) = (&mut *self.state.lock(), Vec::from_iter(members.iter().map(missed_stop_prefix)));
+        let earlier = state.catalog.get(&missed_stop_key()).unwrap_or_default().split_whitespace();
+        let earlier = earlier.filter(|word| !prefixes.iter().any(|prefix| word.starts_with(prefix)));
+        let words = prefixes.iter().map(|prefix| format!("{prefix}{stop}")).chain(earlier.map(str::to_owned));
+        let value = Vec::from_iter(words.take(MISSED_STOP_MEMBERS_MAX)).join(" ");
+        let change = state.catalog.set(missed_stop_key(), Some(value), clock::unix_ms());
+        self.queue_for_broadcast(state, vec![change]);
+    }
+
+    /// The id of the last stop that `member` has missed.
+    pub fn stop_missed_by(&self, member: &Identity) -> Option<u64> {
+        self.read(|catalog| {
+            let (mut words, prefix) = (catalog.get(&missed_stop_key())?.split_whitespace(), missed_stop_prefix(member));
+            words.find_map(|word| word.strip_prefix(&prefix)?.parse().ok())
+        })
+    }
+
     /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if no quorum answers.
     pub(crate) fn try_sync_with_quorum(&self) -> bool {
         let (mut state, until) = (self.state.lock(), Instant::now() + QUORUM_TIMEOUT);
@@ -321,6 +344,10 @@ impl SharedCatalog {
         let names: Vec<&str> = state.catalog.unagreed_config_items().map(|((_, name), _)| name.as_str()).collect();
         names.join(", ")
     }
+}
+
+fn missed_stop_prefix(member: &Identity) -> String {
+    format!("{}-{}:", member.id, member.generation)
 }
 
 impl State {

@@ -303,7 +303,6 @@ impl Coordination {
     }
 
     pub(crate) fn on_control_message(&mut self, from: Identity, message: Control) {
-        self.check_if_member_missed_stop(from);
         match message {
             Control::Coordinator(message) => {
                 if !matches!(message, CoordinatorMessage::Digest(_)) {
@@ -316,6 +315,7 @@ impl Coordination {
                 let replies = self.node.cluster.catalog.on_message(from, message, &self.node.settings);
                 self.send_catalog(replies);
                 self.apply_catalog_changes(&before);
+                self.check_for_missed_stop();
             }
             Control::Report(report) => self.reports.store_peer_report(from, *report, &self.view),
             #[cfg(feature = "testing")]
@@ -329,7 +329,7 @@ impl Coordination {
             Control::Restart(RestartMessage::Parked(positions)) => self.on_member_stopping(from, Some(positions)),
             Control::Restart(RestartMessage::Offer(offer)) => self.on_snapshot_offer(from, *offer),
             Control::Restart(RestartMessage::Opened(offer)) => self.on_member_restart_complete(from, &offer),
-            Control::Restart(RestartMessage::Outdated) => self.on_snapshots_outdated(),
+            Control::Restart(RestartMessage::Outdated) => self.on_member_deleting_outdated_keys(),
             // The cluster thread handles these.
             Control::Members(_) | Control::DatagramKeys(_) | Control::Kill(_) | Control::Busy => {}
             Control::Datagram(_) | Control::Doubt(_) | Control::Yield(_) => {}

@@ -35,7 +35,7 @@ use tokio::sync::{Mutex, oneshot};
 use super::coordination::{Coordination, Output, TICK};
 use crate::runtime::snapshots::{
     files,
-    files::{FoundSnapshot, LastRun, LastRunFiles, LoadScope},
+    files::{FoundSnapshot, LastRun, LastRunFiles, LoadScope, MissedStop},
     loading,
     loading::LoadError,
 };
@@ -73,6 +73,8 @@ pub(super) struct Restart {
     /// Set if the loaded snapshots have proved outdated: the slots whose strings and hashes this node has yet to
     /// delete, and the time of the last such deletion.
     outdated: Option<(BTreeSet<u16>, Instant)>,
+    /// The id of the last stop that this node has missed, and for which it has had the keys deleted.
+    last_missed_stop: Option<u64>,
     /// The generations (start times) of all members seen since this node started. Bound: one per peer in `Routing`.
     generations: BTreeSet<u64>,
     /// The present content of the `.run` file: the id of this run (one process lifetime), and whether the node lacked
@@ -104,6 +106,7 @@ impl Restart {
             phase: Phase::Vacant,
             loaded: None,
             outdated: None,
+            last_missed_stop: None,
             generations: BTreeSet::new(),
             recorded: Arc::default(),
         }
@@ -121,7 +124,12 @@ impl Restart {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.phase == Phase::Over && self.outdated.is_none()
+        self.phase == Phase::Over && !self.may_hold_outdated_keys()
+    }
+
+    /// Whether the deletion of outdated keys is under way.
+    pub(super) fn may_hold_outdated_keys(&self) -> bool {
+        self.outdated.is_some()
     }
 }
 
@@ -143,14 +151,14 @@ impl Coordination {
 
     /// Whether a requested shutdown must wait until the restart is complete. This node's snapshot counts as outdated as
     /// soon as any member serves clients, so the next start could not use it. To keep the keys, the node must then
-    /// finish loading them, and save a new snapshot.
+    /// finish loading them, and save a new snapshot. It must also finish deleting outdated keys, or it would save them.
     pub(super) fn must_finish_restart(&self) -> bool {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
         let has_keys =
             restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
         // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
         let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members.load(Relaxed);
-        restart.phase == Phase::Vacant && has_keys && may_have_begun
+        if restart.phase == Phase::Vacant { has_keys && may_have_begun } else { restart.may_hold_outdated_keys() }
     }
 
     pub(super) fn on_snapshot_offer(&mut self, from: Identity, offer: Offer) {
@@ -176,25 +184,38 @@ impl Coordination {
         };
         if !was_here && matches!(self.restart.loaded.as_ref().map(verdict), Some(Verdict::Flush(_))) {
             self.broadcast(RestartMessage::Outdated);
-            self.on_snapshots_outdated();
+            self.begin_deleting_outdated_keys();
         }
     }
 
-    /// Checks whether `member` has been running since before the cluster's stop, in which it took no part. Its claims
-    /// outrank restored ones, but no change list can tell it what clients deleted while it was away. So all members
-    /// delete their strings and hashes, as for outdated snapshots.
-    pub(super) fn check_if_member_missed_stop(&mut self, member: Identity) {
-        let missed_stop = &mut self.restart.last_run_files.missed_stop;
-        if let Some(at) =
-            missed_stop.iter().position(|missed| *missed == member).filter(|_| self.view.is_alive(&member))
+    /// Lists in the catalog the members that took no part in the cluster's last stop, and checks whether this node is
+    /// listed. If so, its claims outrank restored ones, but no change list can tell it what clients deleted while it
+    /// was away. So all members delete their strings and hashes, as for outdated snapshots.
+    pub(super) fn check_for_missed_stop(&mut self) {
+        let (catalog, restart) = (&self.node.cluster.catalog, &mut self.restart);
+        if let Some(MissedStop { id, members }) =
+            restart.last_run_files.missed_stop.take_if(|_| catalog.read(Catalog::is_initialized))
         {
-            missed_stop.swap_remove(at);
+            catalog.record_missed_stop(&members, id);
+        }
+        let missed = catalog.stop_missed_by(&self.node.cluster.identity);
+        if missed.is_some() && missed != restart.last_missed_stop {
+            restart.last_missed_stop = missed;
+            tracing::warn!("this node was away while the cluster was stopped, so all strings and hashes are deleted");
             self.broadcast(RestartMessage::Outdated);
-            self.on_snapshots_outdated();
+            self.begin_deleting_outdated_keys();
         }
     }
 
-    pub(super) fn on_snapshots_outdated(&mut self) {
+    /// Handles a member's message that keys are outdated. The member repeats it while it deletes them.
+    pub(super) fn on_member_deleting_outdated_keys(&mut self) {
+        match &mut self.restart.outdated {
+            Some((_, active)) => *active = clock::instant(),
+            None => self.begin_deleting_outdated_keys(),
+        }
+    }
+
+    fn begin_deleting_outdated_keys(&mut self) {
         self.restart.loaded = None;
         let whole = (0..DATABASES).filter_map(|db| self.node.store.database(db).whole_slot());
         self.node.cluster.problems.raise_loss(
@@ -457,6 +478,10 @@ impl Coordination {
             *active = now;
         }
         self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_KEY_CLEANUP_LINGER);
+        if clock::since(now) >= TICK {
+            // Slots are left for the next tick. They may move first, to a member that had no link at the first message.
+            self.broadcast(RestartMessage::Outdated);
+        }
     }
 }
 

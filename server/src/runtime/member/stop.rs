@@ -141,7 +141,8 @@ impl Coordination {
     /// Records which members have stopped together, so that the node saves a snapshot when it exits. If that snapshot
     /// could be outdated, records nothing and logs a warning.
     fn record_stop_outcome(&mut self, have_all_parked: bool) {
-        let (is_cut_off, awaits_proof) = (self.stop.is_cut_off, self.coordinator.awaits_proof());
+        let is_cut_off = self.stop.is_cut_off;
+        let awaits_proof = self.coordinator.awaits_proof() || self.restart.may_hold_outdated_keys();
         if let Verdict::Flush(doubt) =
             judge_freshness(FreshnessEvidence::Stopping { have_all_parked, is_cut_off, awaits_proof })
         {
