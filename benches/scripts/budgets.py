@@ -124,6 +124,8 @@ class Node(contextlib.ExitStack):
 
 class Instructions(Node):
     tool = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--fair-sched=yes", "--instr-atstart=no"]
+    # jemalloc trims its caches at most every 10 ms, so far more often for each request than it would without the tool.
+    tool += ["--toggle-collect=tcache_gc_event", "--collect-atstart=yes"]
 
     def control(self, *words):
         subprocess.run(["vgdb", f"--pid={self.pid}", *words], capture_output=True, check=True, timeout=TIMEOUT_S)
@@ -170,25 +172,28 @@ class Meter:
     """Counts for requests that are sent to the first of some nodes."""
 
     def __init__(self, *nodes):
-        self.nodes, self.taken_at = nodes, time.monotonic()
+        self.nodes = nodes
         for node in nodes:
             node.begin()
-            # The timers of an idle node are slower.
-            node.call("PING")
-        # The workers' timers run for longer on a slow or busy machine, so their share is subtracted.
-        self.idle_per_s = statistics.median(count / took_s for count, took_s in self.rounds(lambda: time.sleep(0.5)))
+        # The workers' timers run for longer on a slow or busy machine, so their share is subtracted. Most of them run
+        # only while there are requests. So the share is what the same requests cost more when they are spread out.
+        requests = [SET.format(number) for number in range(64)]
+        pairs = [[self.round(requests, 1, pause_s) for pause_s in (0, 0.015)] for _ in range(ROUNDS + 1)][1:]
+        self.timers_per_s = statistics.median((slow - fast) / (slow_s - fast_s) for (fast, fast_s), (slow, slow_s) in pairs)
 
-    def rounds(self, work):
-        for _ in range(ROUNDS):
-            work()
-            count = sum(node.take() for node in self.nodes)
-            began, self.taken_at = self.taken_at, time.monotonic()
-            yield count, self.taken_at - began
+    def round(self, requests, depth, pause_s=0):
+        """Sends the requests in pipelines of `depth`. Returns the count and the seconds."""
+        began = time.monotonic()
+        for first in range(0, len(requests), depth):
+            self.nodes[0].call(*requests[first : first + depth])
+            time.sleep(pause_s)
+        took_s = time.monotonic() - began
+        return sum(node.take() for node in self.nodes), took_s
 
     def row(self, name, request, depth):
         requests = [request.format(number) for number in range(KEYS)] * (4 if depth > 1 else 1)
-        send = lambda: [self.nodes[0].call(*requests[first : first + depth]) for first in range(0, len(requests), depth)]
-        count = statistics.median(count - took_s * self.idle_per_s for count, took_s in self.rounds(send))
+        rounds = [self.round(requests, depth) for _ in range(ROUNDS)]
+        count = statistics.median(count - took_s * self.timers_per_s for count, took_s in rounds)
         for number, node in enumerate(self.nodes):
             if ARGS.profiles and node.profile:
                 ARGS.profiles.mkdir(parents=True, exist_ok=True)
@@ -294,7 +299,7 @@ parser.add_argument("--only", choices=SECTIONS, help="only this section of the t
 parser.add_argument("--update", action="store_true", help="write the counts into the table")
 parser.add_argument("--profiles", type=Path, metavar="FOLDER", help="keep the profiles there, for callgrind_annotate")
 ARGS = parser.parse_args()
-# Beside busy programs the requests are spread over more time, and a forwarded one was counted up to 9 % higher.
+# Beside busy programs the requests are spread over more time, and more of each count is the estimate for the timers.
 with contextlib.suppress(PermissionError):
     os.nice(-20)
 if platform.machine() != "x86_64":
