@@ -477,11 +477,11 @@ impl Coordination {
         if self.restart.phase == Phase::Vacant {
             *active = now;
         }
-        self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_KEY_CLEANUP_LINGER);
-        if clock::since(now) >= TICK {
+        if pending.iter().any(|slot| self.node.cluster.routing.is_mine(*slot)) {
             // Slots are left for the next tick. They may move first, to a member that had no link at the first message.
-            self.broadcast(RestartMessage::Outdated);
+            return self.broadcast(RestartMessage::Outdated);
         }
+        self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_KEY_CLEANUP_LINGER);
     }
 }
 
