@@ -94,7 +94,8 @@ pub enum FreshnessEvidence<'a> {
         have_all_parked: bool,
         /// Whether the node has no quorum, and a member that seems dead may just be frozen or unreachable.
         is_cut_off: bool,
-        /// Whether the node was frozen, and does not know yet whether the data of all its own slots is current.
+        /// Whether some of the node's data may be old: it has not checked all its slots since a freeze, or it is still
+        /// deleting outdated keys.
         awaits_proof: bool,
     },
     /// The data is in a file, or was loaded from one.

@@ -1,5 +1,5 @@
 //! The catalog: what a cluster knows besides keys. It is one map that every node has, with an entry for each setting,
-//! user, shield rule, library and loaded script.
+//! user, shield rule, library and loaded script. One more entry lists the members that have missed a stop.
 //!
 //! - Of two changes of an item the later one wins, by a hybrid logical clock (Kulkarni et al., OPODIS 2014). A deletion
 //!   leaves a tombstone. For users and rules a *mark* keeps the version of the newest tombstone that was dropped: an
@@ -50,7 +50,8 @@ pub enum Kind {
     User,
     /// The options of the shield's rule for a prefix.
     Rule,
-    /// Bookkeeping for another item: the hash of the configured value on which all members last agreed.
+    /// Bookkeeping, which changes no setting. Most entries are for another item: the hash of the configured value on
+    /// which all members last agreed.
     Configured,
     /// The cluster version: see [`super::version`].
     Version,
