@@ -3,7 +3,7 @@
 use std::{
     io::{Read, Write},
     net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
-    sync::mpsc,
+    sync::{Arc, Mutex, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -114,8 +114,9 @@ fn single_node_names_what_a_cluster_will_refuse() {
     wait_for_all(&mut cluster.nodes[1], "problems");
 }
 
-/// Forwards bytes with the one-way delay of a 150 ms round trip, without limiting the bandwidth.
-fn forward_with_delay(mut from: TcpStream, mut to: TcpStream) {
+/// Forwards bytes with the one-way delay of a 150 ms round trip, without limiting the bandwidth. Forwards nothing
+/// before `not_before`.
+fn forward_with_delay(mut from: TcpStream, mut to: TcpStream, not_before: Instant) {
     let (sender, receiver) = mpsc::sync_channel(1024);
     thread::spawn(move || {
         let mut buf = vec![0; 1 << 16];
@@ -125,7 +126,7 @@ fn forward_with_delay(mut from: TcpStream, mut to: TcpStream) {
     });
     thread::spawn(move || {
         for (due, bytes) in receiver {
-            while let Some(rest) = due.checked_duration_since(Instant::now()) {
+            while let Some(rest) = due.max(not_before).checked_duration_since(Instant::now()) {
                 thread::park_timeout(rest);
             }
             _ = to.set_nodelay(true).and_then(|()| to.write_all(&bytes));
@@ -134,15 +135,26 @@ fn forward_with_delay(mut from: TcpStream, mut to: TcpStream) {
     });
 }
 
+/// What the relays of [`start_high_latency_node`] share.
+#[derive(Default)]
+struct Relays {
+    accepted: Vec<TcpStream>,
+    /// For how long a new connection carries nothing.
+    handshake_stall: Duration,
+}
+
 /// Starts a node whose bus is reached only through a relay that delays all traffic.
-fn start_high_latency_node(seed: Option<&NodeProcess>) -> NodeProcess {
+fn start_high_latency_node(seed: Option<&NodeProcess>, relays: Arc<Mutex<Relays>>) -> NodeProcess {
     let (port, relay) = (ports::find_free(), TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
     let advertised = format!("--advertise=127.0.0.1:{port}@{}", relay.local_addr().expect("an address").port());
     thread::spawn(move || {
         for outer in relay.incoming().map_while(Result::ok) {
             let Ok(inner) = TcpStream::connect((Ipv4Addr::LOCALHOST, port + ports::BUS_OFFSET)) else { continue };
-            forward_with_delay(outer.try_clone().expect("a socket"), inner.try_clone().expect("a socket"));
-            forward_with_delay(inner, outer);
+            let mut relays = relays.lock().expect("no panic");
+            relays.accepted.push(outer.try_clone().expect("a socket"));
+            let not_before = Instant::now() + relays.handshake_stall;
+            forward_with_delay(outer.try_clone().expect("a socket"), inner.try_clone().expect("a socket"), not_before);
+            forward_with_delay(inner, outer, not_before);
         }
     });
     let join = seed.map(|seed| format!("--join={}", seed.addr()));
@@ -153,9 +165,10 @@ fn start_high_latency_node(seed: Option<&NodeProcess>) -> NodeProcess {
 #[test]
 #[ignore = ".ci/ignored incidents"]
 fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
-    let mut first = start_high_latency_node(None);
+    let mut first = start_high_latency_node(None, Arc::default());
     first.wait_ready();
-    let (mut second, mut client, began) = (start_high_latency_node(Some(&first)), first.connect_raw(), Instant::now());
+    let mut second = start_high_latency_node(Some(&first), Arc::default());
+    let (mut client, began) = (first.connect_raw(), Instant::now());
     // Keep the first node busy with PINGs, because a busy node hands its slots off at the slowest pace.
     second.wait_until("has its share", |second| {
         client.assert_reply(&["PING"; 300].join("|"), &"+PONG|".repeat(300));
@@ -163,6 +176,27 @@ fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
     });
     eprintln!("the join took {:?}", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(45));
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn members_reconnect_with_handshakes_that_are_slow_but_within_the_suspicion_timeout() {
+    let relays = Arc::new(Mutex::new(Relays::default()));
+    let mut first = start_high_latency_node(None, relays.clone());
+    first.wait_ready();
+    let second = start_high_latency_node(Some(&first), relays.clone());
+    let mut nodes = [first, second];
+    wait_until_slot_tables_agree(&mut nodes);
+
+    // As on a machine that is short of CPU time. By default a handshake may take 2 s.
+    let stalling = Relays { accepted: Vec::new(), handshake_stall: Duration::from_millis(2100) };
+    let before = std::mem::replace(&mut *relays.lock().expect("no panic"), stalling);
+    before.accepted.iter().for_each(|stream| _ = stream.shutdown(Shutdown::Both));
+    nodes[0].connect_raw().assert_reply("MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8", "+OK|");
+    nodes[1].connect_raw().assert_reply("EXISTS a b c d e f g h", ":8|");
+    for log in nodes.map(|node| node.log()) {
+        assert!(!log.contains("no answer in time") && !log.contains("is dead"), "{log}");
+    }
 }
 
 #[test]

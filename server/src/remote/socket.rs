@@ -38,7 +38,7 @@ use super::{
     worker::{Worker, with_worker},
 };
 
-/// Timeout for connecting, the handshake included.
+/// Timeout for connecting, the handshake included. `Credentials::extend_timeout` applies.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// The largest number of socket reads in a row before other tasks of the worker run.
@@ -70,14 +70,24 @@ async fn run_peer_link(node: Arc<Node>, peer: PeerIndex) {
 /// Opens a connection to a peer, where [`owner`](super::owner) serves it.
 pub(super) async fn connect(node: &Node, peer: PeerIndex) -> io::Result<BusStream> {
     let known = node.cluster.routing.peer(peer).ok_or(io::ErrorKind::NotFound)?;
-    let dialled = node.cluster.forwarding.dialler().dial(known);
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, dialled).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    let stream = node.cluster.forwarding.dialler().dial(known).await?;
     reset_on_close(stream.socket())?;
     Ok(stream)
 }
 
 async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> {
-    let stream = connect(node, peer).await?;
+    // A frozen peer can be declared dead during the handshake. Its requests then go to the next owner at once.
+    let peer_is_dead = std::future::poll_fn(|cx| {
+        if with_worker(|worker| worker.links.register_link_waker(peer, cx.waker())) {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
+    });
+    let stream = tokio::select! {
+        stream = connect(node, peer) => stream?,
+        () = peer_is_dead => return Err(io::ErrorKind::HostUnreachable.into()),
+    };
     let mut socket = Socket { node: node.clone(), peer, stream, inbox: FrameReassembler::new(node) };
     std::future::poll_fn(|cx| with_worker(|worker| socket.poll(cx, worker))).await
 }
@@ -309,7 +319,8 @@ impl Dial for BusDial {
         let node = self.node.upgrade();
         let others = node.map(|node| node.cluster.routing.bus_addrs_except(&peer.identity)).unwrap_or_default();
         Box::pin(async move {
-            let dialled = dial_member(peer.addrs.bus, &credentials, Purpose::Forward, peer.identity, others).await;
+            let dialling = dial_member(peer.addrs.bus, &credentials, Purpose::Forward, peer.identity, others);
+            let dialled = tokio::time::timeout(credentials.extend_timeout(CONNECT_TIMEOUT), dialling).await?;
             let (stream, _) = dialled.map_err(io::Error::other)?;
             Ok(stream)
         })

@@ -289,7 +289,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         ValueFormat::Duration { min_ms: SUSPICION_MS_MIN, max_ms: GOSSIP_TIMER_MS_MAX },
         |s| s.cluster.suspicion_ms as i64,
         |s, ms| s.cluster.suspicion_ms = ms as u64,
-        "How long a member that missed a probe has to reply before it counts as dead. Longer in large clusters.",
+        "How long a member that missed a probe has to reply before it counts as dead. Longer in large clusters. What it \
+         has above its default, up to 30s, is also added to the timeouts of handshakes between members.",
     )
     .startup_only(),
     Parameter::number(

@@ -7,8 +7,10 @@ use std::{
     fmt,
     net::IpAddr,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
+use rondache_cluster::membership::GossipSettings;
 use rondache_protocol::{
     bus::{
         hello::{LocalCredentials, NAME_LEN_MAX, Refusal, VERSIONS},
@@ -22,6 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{paths::ConnectOutcomeQueue, traffic::SentBytesCounters};
 
+/// The most that `suspicion-timeout` adds to a timeout. It limits how long a stranger can keep a handshake open.
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(30);
+
 /// Checks whether the current settings allow a peer at this IP address.
 pub type AddressCheck = Arc<dyn Fn(IpAddr) -> Result<(), Refusal> + Send + Sync>;
 
@@ -34,6 +39,8 @@ pub struct Credentials {
     facts: OnceLock<ClusterFacts>,
     /// The cluster version (0 if unknown), and the range of versions that this program supports.
     versions: watch::Sender<(u16, (u16, u16))>,
+    /// What [`Credentials::extend_timeout`] adds.
+    extra_time: Duration,
     /// The results of the attempts to connect with these credentials.
     pub(crate) paths: ConnectOutcomeQueue,
     /// The bytes that the connections with these credentials have sent.
@@ -96,9 +103,24 @@ impl Credentials {
             admits,
             facts: OnceLock::new(),
             versions: watch::Sender::new((0, VERSIONS)),
+            extra_time: Duration::ZERO,
             paths: ConnectOutcomeQueue::default(),
             traffic: SentBytesCounters::default(),
         }
+    }
+
+    /// Sets the node's `suspicion-timeout`, for [`Credentials::extend_timeout`].
+    #[must_use]
+    pub(crate) fn with_suspicion_timeout(self, suspicion: Duration) -> Self {
+        Self { extra_time: suspicion.saturating_sub(GossipSettings::default().suspicion).min(EXTRA_TIME_MAX), ..self }
+    }
+
+    /// Extends the timeout of a handshake with a member by the amount that `suspicion-timeout` is above its default,
+    /// because a member whose handshakes time out is declared dead. The timeouts of TCP stay, so that a broken network
+    /// is noticed early.
+    #[must_use]
+    pub fn extend_timeout(&self, by_default: Duration) -> Duration {
+        by_default + self.extra_time
     }
 
     /// Replaces the secrets, and ends the connections that use a removed one. An empty `second` counts as none.

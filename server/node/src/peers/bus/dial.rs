@@ -137,9 +137,11 @@ pub(super) async fn shake_hands(
     let local = credentials.handshake_params();
     let revocation = credentials.revocation_token(&local.key).map_err(HelloError::Refusing)?;
     let dialer = Dialer::new(local, purpose, expected);
-    let (peer, records) = timeout(HANDSHAKE_TIMEOUT, exchange_handshake_frames(&mut stream, dialer))
-        .await
-        .map_err(|_| DialError::Timeout)??;
+    // Only a known member gets more time. Otherwise a frozen seed would hold up each round of a node's search for its
+    // cluster.
+    let limit = if expected.is_some() { credentials.extend_timeout(HANDSHAKE_TIMEOUT) } else { HANDSHAKE_TIMEOUT };
+    let (peer, records) =
+        timeout(limit, exchange_handshake_frames(&mut stream, dialer)).await.map_err(|_| DialError::Timeout)??;
     Ok((
         BusStream::new(stream, records)
             .with_revocation(revocation)

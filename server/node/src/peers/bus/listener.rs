@@ -311,7 +311,8 @@ pub(crate) async fn accept(
     gate: impl FnOnce(&Peer) -> Result<(), Refusal>,
 ) -> Result<(BusStream, Peer), DialError> {
     set_socket_options(&stream);
-    let shaken = timeout(HANDSHAKE_TIMEOUT, accept_handshake(&mut stream, credentials, gate));
+    let shaken =
+        timeout(credentials.extend_timeout(HANDSHAKE_TIMEOUT), accept_handshake(&mut stream, credentials, gate));
     let (peer, records, revocation) = shaken.await.map_err(|_| DialError::Timeout)??;
     Ok((
         BusStream::new(stream, records)

@@ -197,7 +197,9 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
     me.name = truncate_name(&me.name).to_owned();
     me.zone = truncate_name(&me.zone).to_owned();
     let runtime = memory.build_metered_runtime()?;
-    let credentials = Arc::new(Credentials::new(me.identity, &cluster_name, &secret, admits));
+    let credentials = Arc::new(
+        Credentials::new(me.identity, &cluster_name, &secret, admits).with_suspicion_timeout(tuning.suspicion),
+    );
     let (view_sender, view) = watch::channel(Arc::new(View::default()));
     let (joined_sender, joined) = watch::channel(None);
     let (links, keeper) = ControlLinks::new();
