@@ -79,12 +79,14 @@ pub(in crate::peers) async fn dial_direct_or_relayed(
     credentials: &Credentials,
     purpose: Purpose,
     to: Identity,
-    others: Vec<SocketAddr>,
+    mut others: Vec<SocketAddr>,
 ) -> (Option<ConnectOutcome>, Result<(BusStream, Peer), DialError>) {
     let has_others = !others.is_empty();
     let detour = async {
         sleep(DIRECT_DIAL_HEAD_START).await;
-        for via in fastrand::choose_multiple(others, RELAYS_TRIED_MAX) {
+        // A frozen relay uses up the whole attempt, so the next attempt must be able to begin with another one.
+        fastrand::shuffle(&mut others);
+        for via in others.into_iter().take(RELAYS_TRIED_MAX) {
             match dial_through(via, credentials, purpose, to).await {
                 Ok(connected) => return connected,
                 Err(error) => tracing::debug!(?to, %via, %error, "no way to a member through another"),

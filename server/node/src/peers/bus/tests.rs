@@ -23,6 +23,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::{mpsc, watch},
+    task::JoinSet,
     time::timeout,
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -273,6 +274,25 @@ async fn member_out_of_reach_is_reached_through_another_member() {
     let mut read = [0; 7];
     stream.read_exact(&mut read).await.expect("it comes back");
     assert_eq!(&read, b"a reply");
+}
+
+#[tokio::test]
+async fn frozen_relay_does_not_hide_one_that_works() {
+    let target = listening_node().await;
+    let relay = relay_to(target.addr).await;
+    let frozen = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
+    let silent = frozen.local_addr().expect("a bound socket");
+    let mut attempts = JoinSet::new();
+    for _ in 0..30 {
+        let others = vec![silent, relay.addr];
+        attempts.spawn(async move {
+            let credentials = credentials(2, "s");
+            let dialling = dial_member(silent, &credentials, Purpose::Ask, node(1), others);
+            // Ends before the frozen relay's handshake does, as the attempt of a link for requests.
+            timeout(HANDSHAKE_TIMEOUT, dialling).await.is_ok_and(|dialled| dialled.is_ok())
+        });
+    }
+    assert!(attempts.join_all().await.contains(&true));
 }
 
 #[tokio::test]
