@@ -3,12 +3,13 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     process::Command,
-    time::Duration,
+    thread,
+    time::{Duration, Instant},
 };
 
 use rondache_cluster_tests::{
     netns::Network,
-    scenario::{death, parted, renumbering, seed_name, stall, survivor, waiters},
+    scenario::{death, machines, parted, renumbering, seed_name, stall, survivor, waiters},
     wire::Conn,
 };
 use rondache_test_kit::{
@@ -98,6 +99,30 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
     // The 5 s cover BLPOP's timeout, plus the entry node's time to notice the cut and reach the owner through a third
     // node.
     assert!(report.waited.iter().all(|waited| *waited < Duration::from_secs(5)), "{report}");
+}
+
+#[test]
+#[ignore = ".ci/ignored incidents"]
+fn published_messages_soon_take_the_way_around_a_cut_link() {
+    if !can_create_network_namespaces() {
+        return;
+    }
+    let network = Network::new(3).expect("three machines");
+    let nodes = machines::start(&network, 3, &["--threads", "1"]);
+    let (mut publisher, mut subscriber) = (nodes[0].connect_raw(), nodes[1].connect_raw());
+    subscriber.send("SUBSCRIBE news");
+    subscriber.read_until(":1|");
+    publisher.query_line("PUBLISH news before");
+    subscriber.read_until("before|");
+
+    network.cut_link(0, 1).expect("`ip` works");
+    let (cut, receiving) = (Instant::now(), thread::spawn(move || subscriber.read_until("after|")));
+    while !receiving.is_finished() {
+        assert!(cut.elapsed() < Duration::from_secs(15), "no message has arrived since the cut");
+        publisher.query_line("PUBLISH news after");
+        thread::park_timeout(Duration::from_millis(100));
+    }
+    receiving.join().expect("a message arrives");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

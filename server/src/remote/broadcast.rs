@@ -21,7 +21,7 @@ use rondache_node::{
     Node,
     clients::hub::broadcasts::{EncodedMessages, QUEUE_BYTES_MAX},
     memory::budget::InFlightCharge,
-    peers::{problems, routing::PeerIndex},
+    peers::{bus::stream::BusStream, problems, routing::PeerIndex},
 };
 use rondache_system::os;
 use socket2::SockRef;
@@ -113,7 +113,20 @@ async fn connect_and_send_queue(
     first: QueuedMessages,
     more: &mut mpsc::UnboundedReceiver<QueuedMessages>,
 ) -> io::Result<()> {
-    let mut stream = connect(node, peer).await?;
+    // With `SEND_STALL_TIMEOUT`, a broken path would swallow messages for that long. A second connection stays idle
+    // and keeps the usual timeouts: it breaks soon if the path does, but not if the peer is only busy.
+    let (stream, mut idle) = tokio::try_join!(connect(node, peer), connect(node, peer))?;
+    tokio::select! {
+        sent = send_queue(stream, first, more) => sent,
+        _ = idle.read_u8() => Ok(()),
+    }
+}
+
+async fn send_queue(
+    mut stream: BusStream,
+    first: QueuedMessages,
+    more: &mut mpsc::UnboundedReceiver<QueuedMessages>,
+) -> io::Result<()> {
     let socket = SockRef::from(stream.socket());
     os::set_user_timeout(&socket, SEND_STALL_TIMEOUT).and(socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
     let mut next = Some(first);
