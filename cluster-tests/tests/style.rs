@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The prefixes of paths that may use `unsafe`: the store's core, and the allocator's options in `main.rs`.
-const UNSAFE_ALLOWED: [&str; 3] = ["server/store/src/", "server/program/main.rs", "server/program/allocator.rs"];
+const UNSAFE_ALLOWED: [&str; 3] = ["server/crates/store/src/", "server/src/main.rs", "server/src/allocator.rs"];
 
 /// Markers of unfinished work. They are assembled here, so that this file does not contain them.
 fn unfinished_work_markers() -> [String; 4] {
@@ -70,7 +70,14 @@ fn read(path: &str) -> String {
 fn crates() -> Vec<String> {
     let manifest = read("Cargo.toml");
     let members = manifest.lines().skip_while(|line| *line != "members = [").skip(1);
-    members.map_while(|line| Some(format!("{}/", line.split('"').nth(1)?))).collect()
+    let folders_of = |member: &str| match member.strip_suffix('*') {
+        Some(parent) => {
+            let entries = fs::read_dir(workspace_root().join(parent)).expect(parent).flatten();
+            entries.map(|entry| format!("{parent}{}/", entry.file_name().display())).collect()
+        }
+        None => vec![format!("{member}/")],
+    };
+    members.map_while(|line| line.split('"').nth(1)).flat_map(folders_of).collect()
 }
 
 fn assert_no_violations(what: &str, places: &[String]) {
@@ -117,7 +124,7 @@ fn the_store_knows_no_clock_and_no_runtime() {
         let code = line.split("//").next().unwrap_or_default();
         names.iter().any(|name| code.contains(name))
     };
-    let is_store = |source: &&Source| source.path.starts_with("server/store/");
+    let is_store = |source: &&Source| source.path.starts_with("server/crates/store/");
     let places: Vec<String> =
         sources().iter().filter(is_store).flat_map(|source| source.matching_lines(is_outside)).collect();
     assert_no_violations("the store uses a clock, a runtime or files", &places);
@@ -152,14 +159,13 @@ fn lines_hold_no_tabs_and_end_without_blanks() {
 fn every_thread_of_a_node_has_a_meter_of_its_memory() {
     // `spawn_blocking` is not listed: the memory of its threads is counted with their runtime.
     let calls = ["thread::spawn(", "thread::Builder::new(", "runtime::Builder::new"];
-    // Exempt are the program's own threads, which do not belong to the node, and the simulation, which has only one
-    // thread. `advertise.rs` runs before there is a node.
+    // Exempt are the program's own threads, which do not belong to the node. `advertise.rs` runs before there is a node.
     let exempt = [
-        "server/node/src/memory/",
-        "server/src/runtime/advertise.rs",
-        "server/cli/",
+        "server/crates/node/src/memory/",
+        "server/crates/runtime/src/lifecycle/advertise.rs",
+        "server/crates/cli/",
         "server/fuzz/",
-        "server/src/simulation/",
+        "server/src/",
     ];
     let is_node = |source: &&Source| {
         source.path.starts_with("server/")
@@ -180,7 +186,7 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
 fn command_names_are_compared_only_in_their_families() {
     let forms = ["spec.name ==", "spec.name !=", "match spec.name", "matches!(spec.name", "args.is(0,"];
     // Exempt `foreign.rs`, which compares HTTP words, and the benches, where `spec.name` is a server's name.
-    let exempt = ["server/commands/src/handlers/", "server/commands/src/executor/foreign.rs", "benches/"];
+    let exempt = ["server/crates/commands/src/handlers/", "server/crates/commands/src/executor/foreign.rs", "benches/"];
     let is_checked = |source: &&Source| !source.is_test() && !exempt.iter().any(|path| source.path.starts_with(path));
     let compares = |line: &str| forms.iter().any(|form| line.contains(form));
     let places: Vec<String> =
@@ -339,7 +345,9 @@ fn import_graph(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
 
 #[test]
 fn rooms_of_the_server_import_only_those_below_them() {
-    ["server/src/", "server/commands/src/", "server/node/src/"].into_iter().for_each(assert_no_upward_imports);
+    ["server/crates/runtime/src/", "server/crates/commands/src/", "server/crates/node/src/"]
+        .into_iter()
+        .for_each(assert_no_upward_imports);
 }
 
 fn assert_no_upward_imports(folder: &str) {

@@ -6,11 +6,12 @@ use rondache_fuzz::{KEY_OF_PEER, World, pieces};
 use rondache_protocol::{
     bus::changes::EpochHistory,
     bus::replicate::{
-        EffectHead, KeyRecord, SlotCopyStart, SlotPosition, put_effect_words, put_key_record, put_slot_copy_start, put_slot_copy_end,
+        EffectHead, KeyRecord, SlotCopyStart, SlotPosition, put_effect_words, put_key_record, put_slot_copy_end,
+        put_slot_copy_start,
     },
     slot::slot_of,
 };
-use rondache_server::testing::Applier;
+use rondache_runtime::replication::apply::Applier;
 use rondache_store::util::crc64;
 
 /// The RDB version for the footer of DUMP payloads, chosen so that every value type is accepted.

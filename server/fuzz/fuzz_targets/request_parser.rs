@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use rondache_protocol::resp::request::{ProtocolError, RequestLimits, RequestParser, ParseStep};
+use rondache_protocol::resp::request::{ParseStep, ProtocolError, RequestLimits, RequestParser};
 
 /// Small enough that inputs can reach every limit.
 const LIMITS: RequestLimits = RequestLimits { bulk_len_max: 200, args_max: 50, inline_len_max: 100 };

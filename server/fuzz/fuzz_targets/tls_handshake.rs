@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use libfuzzer_sys::fuzz_target;
 use rondache_fuzz::changed;
-use rondache_server::testing::decrypt_pieces;
+use rondache_runtime::net::tls::decrypt_pieces;
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},

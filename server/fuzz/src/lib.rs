@@ -6,6 +6,7 @@ use rondache_cluster::{
     member::{Addrs, MemberInfo, WEIGHT_ONE},
     storage::{Order, Storage},
 };
+use rondache_config::settings::Settings;
 use rondache_node::{Node, peers::routing::Peer};
 use rondache_protocol::{
     bus::{
@@ -14,9 +15,9 @@ use rondache_protocol::{
     },
     slot::SLOTS,
 };
-use rondache_server::{
-    Settings,
-    testing::{NodeStorage, Replication, ReplicationReceivers, SocketlessLink},
+use rondache_runtime::{
+    remote::owner::SocketlessLink,
+    replication::{Replication, ReplicationReceivers, storage::NodeStorage},
 };
 use tokio::runtime::{Builder, Runtime};
 

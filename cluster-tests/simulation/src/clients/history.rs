@@ -1,0 +1,359 @@
+//! The replies that clients got during a round, and the check that they satisfy the guarantees.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use rondache_cluster::simulation::is_trace_enabled;
+use rondache_config::cluster::ReadFrom;
+use rondache_linearizable::{Action, Operation, check};
+use rondache_protocol::resp::value::Value;
+
+use super::{
+    ask::{Call, CheckedKey, ClientRequest, Role, number_in_read_reply, parse_replies, random_slot},
+    queues::{QUEUE_SLOTS, Queues},
+};
+use crate::{
+    node::Now,
+    world::{Faults, Guarantee, Options, Workload},
+};
+
+/// Clients write multiples of this. So `value / VALUE_STEP` still identifies the write after later INCRs, as long as
+/// there are fewer than this many.
+const VALUE_STEP: i64 = 1000;
+/// How stale a read from a replica may be. A replica whose stream has broken serves old values until it reconnects, or
+/// its owner drops it.
+const REPLICA_STALENESS_MAX: Duration = Duration::from_secs(3);
+
+/// A key that was set with a TTL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TtlWrite {
+    pub(crate) slot: u16,
+    pub(crate) value: i64,
+    pub(crate) ttl_ms: u64,
+    pub(crate) called_ms: u64,
+}
+
+/// An error that a client got.
+#[derive(Debug)]
+pub(crate) struct SeenError {
+    /// The host that the client was connected to.
+    pub(crate) host: usize,
+    pub(crate) called_ms: u64,
+    pub(crate) reply: String,
+}
+
+/// A reply from a host without a quorum.
+#[derive(Clone, Debug)]
+pub(crate) struct MinorityReply {
+    pub(crate) host: usize,
+    pub(crate) ask: ClientRequest,
+    pub(crate) called_ms: u64,
+    pub(crate) told_ms: u64,
+    /// The effects on keys, or the text of an error.
+    pub(crate) outcome: Result<Vec<(CheckedKey, Action)>, String>,
+}
+
+/// The replies of all clients.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    values: i64,
+    calls: usize,
+    operations: BTreeMap<CheckedKey, Vec<Operation>>,
+    queues: Queues,
+    /// The values that the caching client has, by the names of their keys.
+    pub(super) cache: BTreeMap<String, (CheckedKey, Option<i64>)>,
+    /// The number of slots whose rarely written keys still need their initial values.
+    pub(crate) unfilled_slots: u16,
+    /// Commands with a TTL whose deadlines were not checked yet.
+    pub(crate) timed: Vec<TtlWrite>,
+    /// The errors that clients got, and that were not checked yet.
+    pub(crate) errors: Vec<SeenError>,
+    /// For each call: when the client got the replies, or lost its connection.
+    ended: BTreeMap<usize, Duration>,
+    /// The failovers of each slot, in ascending order of time.
+    failovers: BTreeMap<u16, Vec<Duration>>,
+    pub(crate) answered: u64,
+    /// Hosts without a quorum. Their reads may be old, and are checked separately.
+    pub(crate) cut_off: BTreeSet<usize>,
+    /// The replies from the hosts in `cut_off`.
+    pub(crate) minority_replies: Vec<MinorityReply>,
+}
+
+impl History {
+    /// Chooses the next request of a client.
+    pub(super) fn random_requests(
+        &mut self,
+        role: Role,
+        random: &mut fastrand::Rng,
+        options: &Options,
+    ) -> Vec<ClientRequest> {
+        let mut value = || {
+            self.values += VALUE_STEP;
+            self.values
+        };
+        let (slot, queues) = (random_slot(random, options.slots), random.usize(1..3));
+        let queues = random.choose_multiple(QUEUE_SLOTS, queues);
+        match role {
+            Role::Consumer => vec![ClientRequest::Pop(queues)],
+            Role::Caching => {
+                let cold =
+                    random.choice(CheckedKey::cold_keys(slot)).filter(|cold| !self.cache.contains_key(&cold.name()));
+                cold.map(ClientRequest::Get).into_iter().collect()
+            }
+            Role::Plain(_) if self.unfilled_slots > 0 => {
+                self.unfilled_slots -= 1;
+                CheckedKey::cold_keys(self.unfilled_slots).map(|subject| ClientRequest::Set(subject, value())).collect()
+            }
+            Role::Plain(_) if random.u8(..30) == 0 => vec![ClientRequest::Push(queues[0], value())],
+            Role::Plain(_) if options.asks == Workload::Several && random.u8(..3) > 0 => {
+                ClientRequest::random_multi_key_or_pipeline(random, options.slots, value)
+            }
+            Role::Plain(_) => vec![ClientRequest::random_single_key(random, slot, value())],
+        }
+    }
+
+    /// Creates a call with a unique number.
+    pub(super) fn new_call(&mut self, role: Role, asks: Vec<ClientRequest>, host: usize, now: Now) -> Call {
+        self.calls += 1;
+        Call { client: self.calls, role, asks, host, called_ms: now.ms }
+    }
+
+    /// Handles the invalidations that the caching client has got.
+    pub(super) fn note_invalidations(&mut self, pushes: impl IntoIterator<Item = Value>) {
+        for push in pushes {
+            let Value::Push(parts) = &push else { panic!("{push:?} is no invalidation") };
+            match &parts[1] {
+                Value::Array(keys) => keys.iter().filter_map(Value::as_bytes).for_each(|key| {
+                    self.cache.remove(&*String::from_utf8_lossy(key));
+                }),
+                _ => self.cache.clear(),
+            }
+        }
+    }
+
+    /// Records the replies to a call.
+    pub(super) fn record_call_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
+        self.record_call_end(call, now);
+        let mut replies = parse_replies(replies);
+        let pushes = replies.iter().take_while(|reply| matches!(reply, Value::Push(_))).count();
+        self.note_invalidations(replies.drain(..pushes));
+        let mut rest = replies.as_slice();
+        for ask in &call.asks {
+            let (its, others) = rest.split_at_checked(ask.reply_count()).expect("no reply is missing");
+            let last = its.last().expect("every command has a reply");
+            self.note_reply(call, ask, last, now);
+            rest = others;
+        }
+        assert!(rest.is_empty(), "{:?} was answered {replies:?}", call.asks);
+    }
+
+    fn note_reply(&mut self, call: &Call, ask: &ClientRequest, reply: &Value, now: Now) {
+        let outcome = match reply.as_error() {
+            Some(error) => Err(String::from_utf8_lossy(error).into_owned()),
+            None => Ok(ask.actions_from_reply(reply)),
+        };
+        if self.cut_off.contains(&call.host) {
+            let (called_ms, told_ms) = (call.called_ms, now.ms);
+            self.minority_replies.push(MinorityReply {
+                host: call.host,
+                ask: ask.clone(),
+                called_ms,
+                told_ms,
+                outcome: outcome.clone(),
+            });
+        }
+        match outcome {
+            Ok(actions) => {
+                self.answered += 1;
+                match (ask, reply) {
+                    (&ClientRequest::SetWithTtl(slot, value, ttl_ms), _) => {
+                        self.timed.push(TtlWrite { slot, value, ttl_ms, called_ms: call.called_ms });
+                    }
+                    (ClientRequest::Push(_, element), _) => _ = self.queues.pushed.insert(*element),
+                    (ClientRequest::Pop(_), Value::Array(popped)) => {
+                        self.queues.popped.extend(number_in_read_reply(&popped[1]))
+                    }
+                    (ClientRequest::Get(subject), _) if call.role == Role::Caching => {
+                        self.cache.insert(subject.name(), (*subject, number_in_read_reply(reply)));
+                    }
+                    _ => {}
+                }
+                let is_stale = self.cut_off.contains(&call.host) && !ask.is_write();
+                for (subject, action) in actions.into_iter().filter(|_| !is_stale) {
+                    self.record_operation(call, subject, action, Some(now));
+                }
+            }
+            Err(error) => {
+                if error.starts_with("UNKNOWN") {
+                    self.record_unknown_outcome(call, ask);
+                }
+                let reply = format!("{ask:?}: {}", error.trim_end());
+                if is_trace_enabled() {
+                    eprintln!("a client of host {}, from {} ms on, was answered {reply}", call.host, call.called_ms);
+                }
+                self.errors.push(SeenError { host: call.host, called_ms: call.called_ms, reply });
+            }
+        }
+    }
+
+    /// Records a call without replies. It may have been executed, or may still be.
+    pub(super) fn record_unanswered_call(&mut self, call: &Call, now: Now) {
+        self.record_call_end(call, now);
+        call.asks.iter().for_each(|ask| self.record_unknown_outcome(call, ask));
+    }
+
+    fn record_call_end(&mut self, call: &Call, now: Now) {
+        self.ended.insert(call.client, Duration::from_millis(now.ms));
+    }
+
+    fn record_unknown_outcome(&mut self, call: &Call, ask: &ClientRequest) {
+        match ask {
+            ClientRequest::Push(_, element) => _ = self.queues.maybe_pushed.insert(*element),
+            ClientRequest::Pop(_) => self.queues.maybe_popped += 1,
+            _ => {}
+        }
+        for (subject, action) in ask.possible_actions_without_reply() {
+            self.record_operation(call, subject, action, None);
+        }
+    }
+
+    /// Records a failover of a slot.
+    pub(crate) fn note_failover(&mut self, slot: u16, now: Now) {
+        self.failovers.entry(slot).or_default().push(Duration::from_millis(now.ms));
+    }
+
+    fn record_operation(&mut self, call: &Call, subject: CheckedKey, action: Action, returned: Option<Now>) {
+        let (called, returned) =
+            (Duration::from_millis(call.called_ms), returned.map(|now| Duration::from_millis(now.ms)));
+        self.operations.entry(subject).or_default().push(Operation { client: call.client, action, called, returned });
+    }
+
+    /// Checks the clients' histories since the last call against the expected guarantee, and resets them. `read`
+    /// returns a key's current value at its owner. `left` are the elements that remain in the lists.
+    pub(crate) fn end_round(
+        &mut self,
+        (faults, options): (&Faults, &Options),
+        read: impl Fn(CheckedKey) -> Option<i64>,
+        left: &[i64],
+        now: Now,
+    ) -> Result<(), String> {
+        let (promise, now) = (faults.expected_guarantee(options), Duration::from_millis(now.ms));
+        let mut next = BTreeMap::new();
+        for (subject, mut operations) in std::mem::take(&mut self.operations) {
+            let value = read(subject);
+            let last = Operation { client: 0, action: Action::Read(value), called: now, returned: Some(now) };
+            let is_read = |operation: &Operation| matches!(operation.action, Action::Read(_));
+            let is_old = |write: &Operation| {
+                write.returned.is_some_and(|at| faults.was_replicated_before_faults(at.as_millis() as u64))
+            };
+            if promise == Guarantee::Linearizable && faults.may_isolate_replica_with_owner(options) {
+                let unknown = operations.iter().find(|write| write.returned.is_none());
+                operations.extend(unknown.map(|write| Operation { action: Action::DeleteUnseen, ..*write }));
+            }
+            let is_right = match promise {
+                Guarantee::Linearizable => self.is_linearizable(options, subject, &operations, last),
+                Guarantee::OldKeysStay
+                    if operations.iter().all(|operation| is_read(operation) || is_old(operation)) =>
+                {
+                    operations.retain(|operation| !is_read(operation));
+                    self.is_linearizable(options, subject, &operations, last)
+                }
+                // Whole databases are exempt: after a partition the winning side keeps its data, even if it is
+                // outdated.
+                _ => {
+                    options.is_whole || value.is_none_or(|value| is_current_value(value, subject, &operations, faults))
+                }
+            };
+            if !is_right {
+                operations.iter().for_each(|operation| eprintln!("{operation:?}"));
+                return Err(format!("{promise:?} does not hold for {subject:?}, which is {value:?} now"));
+            }
+            let action = value.map_or(Action::DeleteUnseen, Action::Write);
+            let first = Operation { client: 0, action, called: Duration::ZERO, returned: Some(Duration::ZERO) };
+            next.insert(subject, vec![first]);
+        }
+        self.queues.check(left, promise == Guarantee::Linearizable)?;
+        // Accept a cached value whose key may have just been evicted: its invalidation may still be on its way.
+        let is_evicted = |subject: CheckedKey| options.lacks_memory && read(subject).is_none();
+        let mut wrong = self.cache.values().filter(|(subject, cached)| read(*subject) != *cached);
+        if let Some((subject, cached)) = wrong.find(|(subject, _)| !is_evicted(*subject)) {
+            return Err(format!("a client has cached {cached:?} for {subject:?}, which is {:?}", read(*subject)));
+        }
+        (self.operations, self.ended) = (next, BTreeMap::from([(0, Duration::ZERO)]));
+        self.queues = Queues { pushed: left.iter().copied().collect(), ..Queues::default() };
+        Ok(())
+    }
+
+    /// Whether a key's history is linearizable. Skips reads of an unacknowledged write that a failover may have undone:
+    /// reads do not wait for replicas, so they can see such a write. If replicas serve reads, a read may return a value
+    /// that is up to `REPLICA_STALENESS_MAX` old.
+    fn is_linearizable(
+        &self,
+        options: &Options,
+        subject: CheckedKey,
+        operations: &[Operation],
+        last: Operation,
+    ) -> bool {
+        let stale = if options.read_from == ReadFrom::Owner { Duration::ZERO } else { REPLICA_STALENESS_MAX };
+        let as_of_before = |operation: &Operation| match operation.action {
+            Action::Read(_) => Operation { called: operation.called.saturating_sub(stale), ..*operation },
+            _ => *operation,
+        };
+        let slot = options.actual_slot_of_tag(subject.slot);
+        let kept =
+            operations.iter().filter(|operation| !self.read_may_be_undone_by_failover(slot, operation, operations));
+        let history: Vec<Operation> = kept.map(as_of_before).chain([last]).collect();
+        check(&history).inspect_err(|violation| eprintln!("{violation:?}")).is_ok()
+    }
+
+    /// Whether a read has seen a write that was still unacknowledged at the slot's next failover, which may have undone
+    /// it.
+    fn read_may_be_undone_by_failover(&self, slot: u16, read: &Operation, operations: &[Operation]) -> bool {
+        let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
+        let has_made_it = |action: Action| match action {
+            Action::Write(value) => found == Some(value),
+            // Any value may stem from an increment, even if the increment returned another one. The read may have seen
+            // a first attempt that a failover then undid, while the client got the result of the retry.
+            Action::Increment(_) | Action::IncrementUnseen => found.is_some(),
+            Action::Delete(_) | Action::DeleteUnseen => found.is_none(),
+            Action::Read(_) => false,
+        };
+        let failovers = self.failovers.get(&slot).map_or(&[][..], Vec::as_slice);
+        let next_failover = |since: Duration| failovers.iter().copied().find(|at| *at >= since);
+        // `told_at` is the last moment at which a failover may undo a write: when the client got the reply. For a write
+        // without a reply, it is the first failover after the connection was lost. A failover at exactly that moment
+        // counts, because simultaneous events have no known order.
+        let told_at = |write: &Operation| {
+            let ended = self.ended[&write.client];
+            write.returned.or_else(|| next_failover(ended)).unwrap_or(ended)
+        };
+        let undoes = |at: Duration| {
+            let mut made_it =
+                operations.iter().filter(|write| write.called <= seen.min(at) && has_made_it(write.action));
+            made_it.any(|write| told_at(write) >= at)
+        };
+        // Check two failovers: the first after the read was sent, and the first after its reply. They differ if a
+        // pipeline or a frozen node has delayed the reply beyond a failover.
+        [read.called, seen].into_iter().filter_map(next_failover).any(undoes)
+    }
+}
+
+/// Whether a value stems from a write that no acknowledged replacement or deletion has followed.
+fn is_current_value(value: i64, subject: CheckedKey, operations: &[Operation], faults: &Faults) -> bool {
+    let counts = |write: &&Operation| {
+        let is_safe = |at: Duration| {
+            !faults.may_have_lost_write(subject.slot, write.called.as_millis() as u64..=at.as_millis() as u64)
+        };
+        matches!(write.action, Action::Write(_) | Action::Delete(_) | Action::DeleteUnseen)
+            && write.returned.is_some_and(is_safe)
+    };
+    let latest = operations.iter().filter(counts).map(|write| write.called).max().unwrap_or_default();
+    let is_source = |write: &&Operation| match write.action {
+        Action::Write(written) => written / VALUE_STEP == value / VALUE_STEP,
+        Action::Increment(_) | Action::IncrementUnseen => value < VALUE_STEP,
+        Action::Read(_) | Action::Delete(_) | Action::DeleteUnseen => false,
+    };
+    operations.iter().filter(is_source).any(|source| source.returned.is_none_or(|at| at >= latest))
+}

@@ -1,0 +1,179 @@
+//! Simulates whole nodes in one thread, in virtual time. Clients send commands, and their histories are checked. One
+//! seed always gives the same run.
+//!
+//! | module | holds |
+//! |---|---|
+//! | `clients` | clients, and the replies that they got |
+//! | `scenarios` | the faults of a run |
+//! | `node` | the parts of one node, put together |
+//! | `partition` | a cluster that is cut in two, and which replies its minority may send |
+//! | `shield` | an application under a rule of the shield, while owners change |
+//! | `wires` | connections: they deliver in order, or break |
+//! | `world` | the hosts, the order of events, and the invariants |
+//!
+//! *Real* parts: `Membership`, the coordinator with thaws, leaves, stops and restarts, snapshots, routes, the guard,
+//! replication, the store, sessions and batches
+//! (`remote::entry`, `executor::batch`), remote requests and their links, `remote::owner`, and replies that wait for
+//! acknowledgements. All of them read simulated clocks (`system::clock::simulated`).
+//!
+//! *Modelled* parts: the network; the disk; the loops of `lifecycle/`, `thread/` and `replication::link`; the checks at the bus
+//! port; threads, which take turns here; and placements, because the real ones need 16384 slots. Clients send GET, SET,
+//! INCR and DEL, the same for hashes, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. Two of them
+//! wait in BLPOP, one caches values, and an operator changes the catalog.
+//!
+//! `RONDACHE_SIM_SEEDS=500 cargo test -p rondache-server --lib simulation::` runs many seeds.
+//! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
+
+#![cfg(test)]
+
+mod clients;
+mod models;
+mod node;
+mod partition;
+mod scenarios;
+mod shield;
+mod wires;
+mod world;
+
+use std::{collections::BTreeSet, sync::Mutex};
+
+use rondache_cluster::simulation;
+
+use self::{
+    scenarios::Scenario,
+    world::{
+        CoveragePoint::{
+            self, Checked, EmptyBeginning, Eviction, Failover, Forgotten, MergedRead, Outdated, TwoOwners,
+        },
+        Guarantee::{Linearizable, NoOutdatedValue, OldKeysStay},
+        World,
+    },
+};
+
+/// Seeds per scenario, unless the environment asks for more.
+const SEEDS: u64 = 6;
+
+/// Runs one cluster with its faults.
+fn run(seed: u64, scenario: Scenario) -> World {
+    let mut world = World::new(seed, scenario.options(&mut fastrand::Rng::with_seed(seed)));
+    scenario.play(&mut world);
+    world
+}
+
+/// Runs a scenario with each random seed. Fails unless each of the `situations` has occurred in some run.
+fn run_all(scenario: Scenario, situations: &[CoveragePoint]) {
+    let reached = Mutex::new(BTreeSet::new());
+    let count = simulation::run_all_seeds(scenario as u64, SEEDS, |seed| {
+        let mut world = run(seed, scenario);
+        reached.lock().unwrap().append(&mut world.reached);
+        world.trace_digest()
+    });
+    let reached = reached.into_inner().unwrap();
+    assert!(count < SEEDS || situations.iter().all(|wanted| reached.contains(wanted)), "only {reached:?} was reached");
+}
+
+#[test]
+fn single_faults_cause_no_error_and_no_inconsistent_read() {
+    run_all(Scenario::Calm, &[Failover, MergedRead, Checked(Linearizable)]);
+}
+
+#[test]
+fn guarantees_hold_under_arbitrary_faults() {
+    run_all(Scenario::Rough, &[Failover, TwoOwners, Checked(NoOutdatedValue)]);
+}
+
+#[test]
+fn clients_of_the_others_see_no_error_when_a_node_is_cut_off() {
+    run_all(Scenario::Isolation, &[TwoOwners, Checked(Linearizable)]);
+}
+
+#[test]
+fn acknowledged_writes_survive_a_partition_whose_minority_refuses_writes() {
+    run_all(Scenario::Majority, &[Failover, Checked(Linearizable)]);
+}
+
+#[test]
+fn commands_on_several_keys_and_pipelines_survive_single_faults() {
+    run_all(Scenario::Several, &[Failover, Checked(Linearizable)]);
+}
+
+#[test]
+fn reads_from_replicas_are_at_most_seconds_old() {
+    run_all(Scenario::Replicas, &[Failover, Checked(Linearizable)]);
+}
+
+#[test]
+fn node_that_falters_and_then_dies_costs_no_key() {
+    run_all(Scenario::Faltering, &[Failover, Checked(Linearizable)]);
+}
+
+#[test]
+fn survivors_make_replicas_again_until_one_is_left() {
+    run_all(Scenario::Dwindling, &[Failover, Checked(Linearizable)]);
+}
+
+#[test]
+fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
+    run_all(Scenario::SingleLinkCut, &[Checked(Linearizable)]);
+}
+
+#[test]
+fn replicas_equal_their_owners_after_evictions_and_any_faults() {
+    run_all(Scenario::Pressure, &[Eviction, Failover]);
+}
+
+#[test]
+fn nodes_become_one_cluster_after_a_restart_of_all() {
+    run_all(Scenario::Blackout, &[Checked(NoOutdatedValue)]);
+}
+
+#[test]
+fn node_that_starts_its_cluster_again_yields_to_the_living_one() {
+    run_all(Scenario::FalseStart, &[TwoOwners, Checked(Linearizable)]);
+}
+
+#[test]
+fn replica_follows_its_owner_again_after_a_claim_whose_row_was_lost() {
+    run_all(Scenario::LostClaim, &[Checked(Linearizable)]);
+}
+
+#[test]
+fn nothing_that_either_side_of_a_partition_deleted_comes_back() {
+    run_all(Scenario::Split, &[TwoOwners, EmptyBeginning, Outdated, Forgotten, Checked(OldKeysStay)]);
+}
+
+#[test]
+fn node_that_returns_just_before_a_death_serves_no_old_value() {
+    run_all(Scenario::Returning, &[Failover, EmptyBeginning, Checked(NoOutdatedValue)]);
+}
+
+#[test]
+fn node_that_is_cut_off_again_and_again_revives_no_key() {
+    run_all(Scenario::Flapping, &[TwoOwners, Outdated, Checked(OldKeysStay)]);
+}
+
+#[test]
+fn death_while_three_sides_meet_again_revives_no_key() {
+    run_all(Scenario::Shattered, &[TwoOwners, Outdated, Checked(NoOutdatedValue)]);
+}
+
+#[test]
+fn upgrade_and_the_way_back_cause_no_error() {
+    run_all(Scenario::Upgrade, &[CoveragePoint::VersionRaised, Checked(Linearizable)]);
+}
+
+#[test]
+fn planned_stops_lose_no_write_and_crashes_revive_no_key() {
+    run_all(Scenario::Restart, &[CoveragePoint::Restored, Checked(Linearizable)]);
+}
+
+#[test]
+fn largest_number_of_replicas_is_reached_again_after_each_fault() {
+    run_all(Scenario::FullRows, &[Checked(Linearizable)]);
+}
+
+#[test]
+fn one_seed_gives_one_trace() {
+    let [first, again, other] = [1_000_007, 1_000_007, 1_000_008].map(|seed| run(seed, Scenario::Rough).trace_digest());
+    assert!(first == again && first != other);
+}

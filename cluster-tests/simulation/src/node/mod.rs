@@ -1,0 +1,526 @@
+//! A simulated node: the parts of a real one, and the loops in which its threads would run them.
+
+mod streams;
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::Arc,
+    task::{Context, Waker},
+    time::Instant,
+};
+
+use rondache_cluster::{
+    coordinator::Coordinator,
+    member::{Addrs, MemberInfo, View},
+    membership::{GossipSettings, Membership, Output as Gossip, exchange::MemberRecord},
+    simulation::{RendezvousPlacer, info, is_trace_enabled},
+    table::Row,
+};
+use rondache_commands::executor::{execute::ThreadResources, harness::run_on};
+use rondache_config::{cluster::ClusterSettings, settings::Settings};
+use rondache_node::{
+    Node,
+    peers::{
+        bus::{control::Control, credentials::ClusterFacts},
+        routing::{PeerIndex, guard::HEARTBEAT_INTERVAL_MS},
+        saved::{self, ClusterFile, SavedCluster},
+        thread::{
+            net::{JoinedAs, JoinedCluster},
+            seeds::BootstrapDecider,
+        },
+    },
+    session::Session,
+    state::activity::IDLE_ROUND_MS,
+};
+use rondache_protocol::{
+    bus::{
+        identity::{ClusterId, Identity},
+        replicate::SlotPosition,
+    },
+    resp::value::Value,
+    slot::WholeDatabases,
+};
+use rondache_store::{
+    evict::Scope,
+    keyspace::CommandContext,
+    replicate::Role,
+    shield::rules::{self, Rules},
+};
+use rondache_system::clock;
+
+use self::streams::Streams;
+use super::{clients::parse_replies, world::Options};
+use rondache_runtime::{
+    lifecycle::{
+        member::coordination::{Coordination, Output, TICK},
+        snapshots::files::LastRunFiles,
+    },
+    remote::{owner::LinkServer, socket, socket::for_each_complete_frame, worker::Worker},
+    replication::{Replication, ReplicationReceivers, mover::Mover},
+};
+
+/// The seed of the cluster's key hashes, which its first node would choose at random.
+const HASH_SEED: u64 = 7;
+/// The number of streams to each peer: one per worker.
+const STREAMS_PER_PEER: u16 = 2;
+/// The longest simulated duration of a disk job, such as loading or deleting a snapshot.
+const DISK_JOB_MS_MAX: u64 = 3_000;
+const BUS_PORT: u16 = 16379;
+/// How long a node keeps running after it has announced its departure, as in `thread/driver.rs`.
+const DEPARTURE_LINGER_MS: u64 = 500;
+/// How often a restarted node that is in a cluster asks its seeds again.
+const SEED_RECHECK_INTERVAL_MS: u64 = 30_000;
+/// The pause between two attempts to join, and to reach a member whose address refuses connections.
+const JOIN_PAUSE_MS: u64 = 300;
+
+/// A message to another node that does not use a simulated TCP connection (`Wire`).
+#[derive(Debug)]
+pub(super) enum OutgoingMessage {
+    Datagram(SocketAddr, Vec<u8>),
+    Control(Identity, Control),
+    /// Checks whether that member's address accepts connections.
+    Probe(Identity),
+    /// A request to join, to any member.
+    Join(Box<MemberInfo>),
+}
+
+/// The current time on all clocks that a node reads.
+#[derive(Clone, Copy)]
+pub(super) struct Now {
+    /// The time since the start of the simulation.
+    pub(super) ms: u64,
+    pub(super) instant: Instant,
+}
+
+pub(super) struct SimNode {
+    pub(super) identity: Identity,
+    pub(super) node: Arc<Node>,
+    pub(super) replication: Arc<Replication>,
+    coordination: Coordination,
+    pub(super) membership: Membership,
+    pub(super) worker: Worker,
+    pub(super) streams: Streams,
+    pub(super) forwards: ForwardingLinks,
+    pub(super) outbox: Vec<OutgoingMessage>,
+    pub(super) view: Arc<View>,
+    pub(super) is_joined: bool,
+    pub(super) is_leaving: bool,
+    /// When its process ends, after it has notified the others that it leaves.
+    pub(super) ends_ms: Option<u64>,
+    /// Decides when this node stops looking for its former members, and restarts the cluster itself. `None`: the node
+    /// has no former members.
+    pub(super) founding: Option<BootstrapDecider>,
+    lacks_memory: bool,
+    /// The content of its `.cluster` file.
+    pub(super) saved: SavedCluster,
+    /// Background jobs, each with the simulated time at which it completes.
+    jobs: Vec<(u64, Box<dyn FnOnce() + Send>)>,
+    mover: Mover,
+    outlets: ReplicationReceivers,
+    /// When the node started. Its regular work is due at fixed times after that.
+    born_ms: u64,
+    slots: u16,
+}
+
+/// The bus address of a host's node.
+pub(super) fn bus_addr(host: usize) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, 1 + host as u8], BUS_PORT))
+}
+
+/// The host of an address.
+pub(super) fn host_at(addr: &SocketAddr) -> usize {
+    match addr {
+        SocketAddr::V4(addr) => usize::from(addr.ip().octets()[3]) - 1,
+        SocketAddr::V6(_) => unreachable!("simulated hosts have IPv4 addresses"),
+    }
+}
+
+impl SimNode {
+    /// Creates a node that is not in a cluster yet. The thread's clocks and disk must already be those of its host.
+    pub(super) fn new(options: &Options, host: usize, now: Now) -> Self {
+        let whole_databases = WholeDatabases::from_bits(options.is_whole.into());
+        let cluster = ClusterSettings {
+            whole_databases,
+            has_own_process: options.has_dir,
+            configured: vec!["dir"],
+            join: vec!["any".to_owned()],
+            replicas: options.replicas,
+            write_acks: options.write_acks,
+            partition_policy: options.policy,
+            read_from: options.read_from,
+            versions: options.versions,
+            ..ClusterSettings::default()
+        };
+        let fixed = rules::Options { wait_ms: Some(500), lease_ms: Some(3000), ..rules::Options::default() };
+        let rule = options.is_shielded.then(|| (Box::default(), fixed));
+        let shield = Rules::new(rule, &Rules::default());
+        let settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
+        let path = saved::file_name(BUS_PORT);
+        let mut file = ClusterFile { before: SavedCluster::read(&path).expect("a whole file"), path };
+        let last_run_files = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
+        let saved = file.before.unwrap_or_else(|| SavedCluster {
+            name: String::new(),
+            facts: ClusterFacts { id: ClusterId(1), hash_seed: HASH_SEED, whole_databases },
+            dir_id: options.has_dir.then(|| fastrand::u64(..)),
+            members: Vec::new(),
+        });
+        let node = Node::new(settings);
+        let identity = node.cluster.identity;
+        let (replication, outlets) = Replication::new(node.clone(), STREAMS_PER_PEER);
+        let addr = |port| SocketAddr::new(bus_addr(host).ip(), port);
+        let me = MemberInfo {
+            identity,
+            version: 0,
+            name: format!("host-{host}"),
+            is_name_configured: false,
+            addrs: Addrs {
+                client: addr(6379),
+                redirect: addr(7379),
+                replica: addr(9379),
+                bus: bus_addr(host),
+                admin: addr(8379),
+                tls: None,
+            },
+            dir_id: saved.dir_id,
+            zone: String::new(),
+            protocol: options.versions,
+            ..info(0, 0)
+        };
+        let tuning = GossipSettings { forget_after: options.forget_after, ..GossipSettings::default() };
+        Self {
+            identity,
+            coordination: Coordination::new(
+                replication.clone(),
+                (options.slots, Box::new(RendezvousPlacer)),
+                last_run_files,
+                &me,
+                None,
+            ),
+            membership: Membership::new(me, tuning, fastrand::u64(..), now.ms),
+            worker: Worker::without_sockets(&node),
+            streams: Streams::default(),
+            forwards: ForwardingLinks::default(),
+            outbox: Vec::new(),
+            view: Arc::default(),
+            is_joined: false,
+            is_leaving: false,
+            ends_ms: None,
+            founding: (!saved.members.is_empty()).then(|| BootstrapDecider::new(true, 1)),
+            lacks_memory: options.lacks_memory,
+            saved,
+            jobs: Vec::new(),
+            mover: Mover::new(replication.clone(), clock::unix_ms()),
+            outlets,
+            born_ms: now.ms,
+            slots: options.slots,
+            replication,
+            node,
+        }
+    }
+
+    pub(super) fn coordinator(&self) -> &Coordinator {
+        self.coordination.coordinator()
+    }
+
+    /// Makes the node a member of the cluster with `members`. `role` says whether it has started or joined the cluster.
+    pub(super) fn enter_cluster(&mut self, now: Now, members: Vec<MemberRecord>, role: JoinedAs) {
+        if self.is_joined && self.founding.is_none() {
+            return;
+        }
+        self.membership.on_seed_member_list(now.ms, members);
+        if !std::mem::replace(&mut self.is_joined, true) {
+            self.coordination.enter_cluster(JoinedCluster { facts: self.saved.facts, role }, self.membership.view());
+        }
+        self.apply_gossip_outputs();
+    }
+
+    pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Vec<MemberRecord> {
+        self.membership.on_joiner(now.ms, info);
+        self.apply_gossip_outputs();
+        self.membership.member_records()
+    }
+
+    pub(super) fn on_datagram(&mut self, now: Now, payload: &[u8]) {
+        if self.is_joined {
+            // Ignore errors: the node may get its own datagram, sent to a dead member that had the same address.
+            let _ = self.membership.on_gossip_payload(now.ms, payload);
+            self.apply_gossip_outputs();
+        }
+    }
+
+    pub(super) fn on_probe_refused(&mut self, now: Now, of: Identity) {
+        self.membership.on_connection_refused(now.ms, of);
+        self.apply_gossip_outputs();
+    }
+
+    pub(super) fn on_control(&mut self, now: Now, from: Identity, message: Control) {
+        assert!(
+            message.is_supported_by_version(self.membership.me().protocol.1),
+            "{message:?} has reached an older program"
+        );
+        match message {
+            Control::Members(exchange) => {
+                self.membership.on_exchange(now.ms, from, exchange);
+                self.apply_gossip_outputs();
+            }
+            message if self.is_coordinating() => self.coordination.on_control_message(from, message),
+            _ => {}
+        }
+    }
+
+    /// Whether the node has joined, and has not departed.
+    pub(super) fn is_coordinating(&self) -> bool {
+        self.is_joined && self.ends_ms.is_none()
+    }
+
+    /// The node gets SIGTERM.
+    pub(super) fn leave(&mut self) {
+        self.is_leaving = true;
+        self.node.stop();
+    }
+
+    /// Takes the messages that the membership wants to send, and applies a new view if there is one.
+    fn apply_gossip_outputs(&mut self) {
+        self.outbox.extend(self.membership.take_outputs().into_iter().map(|output| match output {
+            Gossip::Datagram { to, payload } => OutgoingMessage::Datagram(to, payload),
+            Gossip::Control { to, message } => OutgoingMessage::Control(to, Control::Members(message)),
+            Gossip::Probe(of) => OutgoingMessage::Probe(of),
+        }));
+        let view = self.membership.view();
+        if self.is_coordinating() && !Arc::ptr_eq(&view, &self.view) {
+            self.view = view.clone();
+            self.coordination.view_changed(view);
+            if self.saved.dir_id.is_some() {
+                self.saved.update_members(&self.view, self.membership.me(), clock::unix_ms());
+                // Ignore errors: the simulated disk may be full.
+                let _ = self.saved.write(&saved::file_name(BUS_PORT));
+            }
+        }
+    }
+
+    /// The live members without this node.
+    pub(super) fn other_live_members(&self) -> Vec<Identity> {
+        let me = self.identity;
+        self.view.live().map(|member| member.info.identity).filter(|identity| *identity != me).collect()
+    }
+
+    /// Runs the node's periodic work that is due at `now`, such as gossip, join attempts and coordinator ticks.
+    pub(super) fn tick(&mut self, now: Now, random: &mut fastrand::Rng) {
+        let age_ms = now.ms - self.born_ms;
+        if now.ms >= self.membership.next_due_ms() {
+            self.membership.tick(now.ms);
+            self.apply_gossip_outputs();
+        }
+        if self.node.shutdown.is_cancelled() || self.is_leaving && !self.is_joined {
+            self.ends_ms = Some(now.ms);
+        }
+        let pause_ms = if self.is_joined { SEED_RECHECK_INTERVAL_MS } else { JOIN_PAUSE_MS };
+        if age_ms.is_multiple_of(pause_ms) && (self.founding.is_some() || !self.is_joined) {
+            self.outbox.push(OutgoingMessage::Join(Box::new(self.membership.me().clone())));
+        }
+        if age_ms.is_multiple_of(HEARTBEAT_INTERVAL_MS) {
+            self.node.record_freeze_guard_heartbeat();
+        }
+        let is_round = age_ms.is_multiple_of(IDLE_ROUND_MS);
+        if is_round {
+            self.node.activity.begin_round();
+            (0..self.slots)
+                .for_each(|slot| rondache_store::replicate::testing::trim_change_list(&self.node.store, slot));
+        }
+        let has_ticks = is_round || !self.node.activity.is_idle();
+        if !self.is_coordinating() {
+            return;
+        }
+        if has_ticks && age_ms.is_multiple_of(TICK.as_millis() as u64) {
+            self.coordination.tick();
+        }
+        self.coordination.send_catalog(self.node.cluster.catalog.take_outgoing());
+        self.jobs.extract_if(.., |(done_ms, _)| now.ms >= *done_ms).for_each(|(_, job)| job());
+        if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
+            // Probe all members regularly. Real nodes detect a dead process when their control links try to reconnect.
+            self.outbox.extend(self.other_live_members().into_iter().map(OutgoingMessage::Probe));
+            // Turn eviction on again if the scenario needs it: without `maxmemory`, each change of the settings turns
+            // it off.
+            self.node.store.set_evicting(self.lacks_memory, Scope::All);
+        }
+        if has_ticks {
+            self.mover.maintain(self.slots, clock::boot_ms(), clock::unix_ms());
+        }
+        for _ in 0..random.u8(..4) {
+            self.mover.step(0, clock::unix_ms());
+        }
+        self.process_events_and_outputs(now);
+    }
+
+    /// Passes the storage's events to the coordinator, and carries out its outputs.
+    pub(super) fn process_events_and_outputs(&mut self, now: Now) {
+        while let (true, Ok(event)) = (self.is_coordinating(), self.outlets.events.try_recv()) {
+            if is_trace_enabled() {
+                eprintln!("{} {:?} {event:?}", now.ms, self.identity);
+            }
+            self.coordination.on_storage_event(event);
+        }
+        for output in self.coordination.finish_input_batch() {
+            match output {
+                Output::Send(_, message)
+                    if !message.is_supported_by_version(self.node.settings.load().cluster.version) => {}
+                Output::Send(to, message) => {
+                    self.outbox.extend(to.into_iter().map(|to| OutgoingMessage::Control(to, message.clone())))
+                }
+                Output::Change(change) => self.membership.update_own_info(now.ms, change),
+                Output::Forget(member) => _ = self.membership.forget(now.ms, member),
+                Output::Job(job) => self.jobs.push((now.ms + fastrand::u64(..DISK_JOB_MS_MAX), job)),
+                Output::Depart => {
+                    self.membership.depart(now.ms);
+                    self.ends_ms = Some(now.ms + DEPARTURE_LINGER_MS);
+                }
+            }
+        }
+        self.apply_gossip_outputs();
+    }
+
+    /// The work that the node has not finished.
+    pub(super) fn work_left(&self) -> impl std::fmt::Debug + use<> {
+        let lags: Vec<_> =
+            self.replication.streams().iter().map(|stream| (stream.to, stream.stream, stream.lag(0).records)).collect();
+        (self.coordinator().progress(), self.replication.queued_slot_copy_count(), lags)
+    }
+
+    /// The node's role in a slot, its position, and the slot's row in its table.
+    pub(super) fn slot_state(&self, slot: u16) -> (Role, SlotPosition, Option<Row>) {
+        let (role, at) = self.node.store.with_slot_control(slot, |control| (control.role(), control.position()));
+        (role, at, self.coordinator().table().row(slot))
+    }
+
+    /// Runs a command on this node's own data, with the clock at 0 so that no key has expired.
+    pub(super) fn run_in_session(&self, session: &mut Session, line: &str) -> Value {
+        self.run_at(0, session, line)
+    }
+
+    /// Runs a command on a database of this node, at the current simulated time.
+    pub(super) fn run_now(&self, db: usize, line: &str) -> Value {
+        let mut session = self.session();
+        self.run_in_session(&mut session, &format!("SELECT {db}"));
+        self.run_at(clock::unix_ms(), &mut session, line)
+    }
+
+    fn session(&self) -> Session {
+        let addr = self.membership.me().addrs.bus;
+        Session::logged_in(self.node.clients.create_unregistered(addr, addr, 0))
+    }
+
+    fn run_at(&self, unix_ms: u64, session: &mut Session, line: &str) -> Value {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let reply =
+            run_on(&self.node, session, &mut ThreadResources::new(0), &words, CommandContext::background_at(unix_ms));
+        parse_replies(&reply).remove(0)
+    }
+
+    /// Runs a command in a new session on this node's own data, with the clock at 0 so that no key has expired.
+    pub(super) fn run_in_new_session(&self, line: &str) -> Value {
+        self.run_in_session(&mut self.session(), line)
+    }
+
+    /// Whether the node executes the slot's commands at this moment.
+    pub(super) fn serves_slot(&self, slot: u16) -> bool {
+        self.is_joined
+            && self.node.cluster.routing.is_mine(slot)
+            && self.node.cluster.guard.may_run_requests(clock::boot_ms())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct ForwardingLinks {
+    /// The peers that this node sends remote requests to, by the id of the simulated connection (wire).
+    dialled: BTreeMap<u64, PeerIndex>,
+    /// The connections in `dialled` that the peer has accepted.
+    open: Vec<u64>,
+    /// The state for serving other nodes' requests, by the id of their simulated connection.
+    serving: BTreeMap<u64, LinkServer>,
+}
+
+impl SimNode {
+    /// Returns the peers that a link must connect to now.
+    pub(crate) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
+        let routing = &self.node.cluster.routing;
+        self.worker.links.tick(routing, now.instant);
+        self.node.stats.count_outside_batch(|stats| self.worker.links.flush_merged_read_stats(&self.node.store, stats));
+        // Subscribe to the peers' invalidations, as `remote/broadcast.rs` does.
+        for (index, _) in (0..).zip(routing.peers().iter()).filter(|(_, peer)| !peer.is_dead) {
+            self.worker
+                .links
+                .set_invalidation_subscription(PeerIndex(index), self.node.hub.tracking.client_count() > 0);
+        }
+        let started = self.worker.links.take_peers_needing_task().into_iter();
+        started.filter_map(|peer| routing.peer(peer).map(|known| (peer, known.identity))).collect()
+    }
+
+    pub(crate) fn register_dialled_link(&mut self, peer: PeerIndex, wire: u64) {
+        self.forwards.dialled.insert(wire, peer);
+    }
+
+    pub(crate) fn on_link_open(&mut self, wire: u64) {
+        if self.forwards.dialled.contains_key(&wire) {
+            self.forwards.open.push(wire);
+        }
+    }
+
+    /// Accepts a simulated connection (`wire`) over which another node will send requests.
+    pub(crate) fn accept_link(&mut self, host: usize, wire: u64) {
+        let client = self.node.clients.create_unregistered(bus_addr(host), bus_addr(host), 0);
+        self.forwards.serving.insert(wire, LinkServer::new(&self.node, client));
+    }
+
+    /// Handles bytes that have arrived on the simulated connection `wire`, and returns the bytes to send back. `None`:
+    /// that connection does not carry remote requests.
+    pub(crate) fn on_link_bytes(&mut self, now: Now, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut out = Vec::new();
+        if let Some(serving) = self.forwards.serving.get_mut(&wire) {
+            let worker = &mut self.worker;
+            for_each_complete_frame(bytes, |frame| serving.handle_frame(worker, frame, &mut out))
+                .expect("members make sense");
+            return Some(out);
+        }
+        let peer = *self.forwards.dialled.get(&wire)?;
+        let (node, links) = (&self.node, &mut self.worker.links);
+        for_each_complete_frame(bytes, |frame| socket::handle_owner_frame(node, links, peer, frame, now.instant))
+            .expect("members make sense");
+        Some(out)
+    }
+
+    pub(crate) fn on_link_broken(&mut self, now: Now, wire: u64) {
+        if let Some(serving) = self.forwards.serving.remove(&wire) {
+            self.node.hub.tracking.remove_subscribed_node(&serving.late);
+        }
+        self.forwards.open.retain(|open| *open != wire);
+        if self.forwards.dialled.remove(&wire).is_some_and(|peer| self.worker.links.on_link_lost(peer, now.instant)) {
+            self.node.hub.tracking.invalidate_after_missed_changes();
+        }
+    }
+
+    /// Returns the queued remote requests and replies by connection id, and the ids of connections to dead peers.
+    pub(crate) fn take_link_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
+        let (mut out, mut ended) = (Vec::new(), Vec::new());
+        for wire in &self.forwards.open {
+            let peer = self.forwards.dialled[wire];
+            let queued = self.worker.links.queued(peer).to_vec();
+            if !queued.is_empty() {
+                self.worker.links.consume_sent_bytes(peer, queued.len());
+                out.push((*wire, queued));
+            }
+            if !self.worker.links.register_link_waker(peer, Waker::noop()) {
+                ended.push(*wire);
+            }
+        }
+        let cx = Context::from_waker(Waker::noop());
+        for (wire, serving) in &self.forwards.serving {
+            let mut late = Vec::new();
+            serving.late.drain_and_register_waker(&cx, &mut late);
+            if !late.is_empty() {
+                out.push((*wire, late));
+            }
+        }
+        (out, ended)
+    }
+}

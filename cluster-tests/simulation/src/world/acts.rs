@@ -1,0 +1,220 @@
+//! The faults and changes that scenarios apply to hosts and links.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rondache_node::peers::thread::net::JoinedAs;
+
+use super::{Host, World};
+use crate::node::SimNode;
+
+/// The largest number of hosts.
+const HOSTS_MAX: usize = 7;
+/// With a greater percentage of lost messages any node may be taken for dead.
+const HARMLESS_LOSS_PERCENT_MAX: u8 = 5;
+
+impl World {
+    /// Adds a host with a node. The first node starts the cluster, and later ones join it.
+    pub(super) fn add_host(&mut self) {
+        let skew_ms_max = self.options.skew_ms_max;
+        let skew_ms = self.random.i64(-skew_ms_max..=skew_ms_max);
+        let skews_ms = vec![(self.now_ms, skew_ms)];
+        self.hosts.push(Host { node: None, frozen_until_ms: 0, inbox: Vec::new(), skews_ms, disk: Default::default() });
+        self.start_node(self.hosts.len() - 1);
+    }
+
+    /// Starts a node on a host that has none. It has the name of the host's earlier nodes, but a new identity.
+    fn start_node(&mut self, host: usize) {
+        self.switch_to_host(host);
+        let now = self.now();
+        let mut node = SimNode::new(&self.options, host, now);
+        if self.host_by_node.is_empty() {
+            node.enter_cluster(now, Vec::new(), JoinedAs::Founder);
+        }
+        self.host_by_node.insert(node.identity, host);
+        self.hosts[host].node = Some(node);
+        self.hosts[host].inbox.clear();
+    }
+
+    /// Ends a node's process, and breaks its connections to nodes and clients. Its disk loses what was not synced.
+    pub(super) fn end_node_process(&mut self, host: usize) {
+        let Some(node) = self.hosts[host].node.take() else { return };
+        self.hosts[host].inbox.clear();
+        self.hosts[host].frozen_until_ms = 0;
+        self.faults.ends += 1;
+        self.ledger.note_node_end(&node);
+        self.hosts[host].disk.lose_power();
+        if self.faults.faulty.contains(&host) {
+            self.faults.killed.insert(node.identity);
+            self.faults.killed_ms = self.now_ms;
+        }
+        self.end_wires_of(&node.identity);
+        let now = self.now();
+        for client in self.clients.iter_mut().filter(|client| client.host() == Some(host)) {
+            client.disconnect(&mut self.history, now);
+        }
+    }
+
+    /// The hosts whose nodes are members and are not leaving.
+    pub(crate) fn active_hosts(&self) -> Vec<usize> {
+        let stays = |node: &SimNode| node.is_joined && !node.is_leaving;
+        (0..self.hosts.len()).filter(|host| self.hosts[*host].node.as_ref().is_some_and(stays)).collect()
+    }
+
+    /// The host that executes each slot.
+    pub(crate) fn serving_host_by_slot(&self) -> BTreeMap<u16, usize> {
+        let hosts = self.active_hosts().into_iter().flat_map(|host| {
+            self.switch_to_host(host);
+            let node = self.hosts[host].node.as_ref();
+            let executes = move |slot: &u16| node.is_some_and(|node| node.serves_slot(*slot));
+            (0..self.options.slots).filter(executes).map(move |slot| (slot, host))
+        });
+        hosts.collect()
+    }
+
+    /// A random host whose node is a member and is not leaving.
+    pub(crate) fn random_active_host(&mut self) -> usize {
+        let staying = self.active_hosts();
+        self.random.choice(staying).expect("scenarios leave some nodes")
+    }
+
+    /// Adds a node. Returns `false` if there are too many hosts.
+    pub(crate) fn try_add_node(&mut self) -> bool {
+        let has_room = self.hosts.len() < HOSTS_MAX;
+        if has_room {
+            self.add_to_trace(&"join");
+            self.add_host();
+        }
+        has_room
+    }
+
+    /// Kills a node, even if too few are left for a quorum.
+    pub(crate) fn kill(&mut self, host: usize) {
+        self.add_to_trace(&("kill", host));
+        self.faults.mark_faulty([host], self.now_ms);
+        self.end_node_process(host);
+    }
+
+    /// Kills a node if the others still have a quorum. Returns whether it did.
+    pub(crate) fn kill_if_quorum_remains(&mut self, host: usize) -> bool {
+        let is_allowed = self.can_lose_one_node();
+        if is_allowed {
+            self.kill(host);
+        }
+        is_allowed
+    }
+
+    /// Whether the remaining nodes would keep a quorum if one node died. Nodes that died earlier still count as
+    /// members.
+    pub(crate) fn can_lose_one_node(&self) -> bool {
+        let up = self.active_hosts().len();
+        up >= 3 && (up - 1) * 2 > self.largest_quorum_population()
+    }
+
+    /// The largest number of members that any node counts for the quorum.
+    fn largest_quorum_population(&self) -> usize {
+        let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
+        nodes.map(|node| node.view.quorum_population()).max().unwrap_or(0)
+    }
+
+    pub(crate) fn restart(&mut self, host: usize) {
+        self.add_to_trace(&("restart", host));
+        self.start_node(host);
+    }
+
+    /// Starts a node on each host that has none.
+    pub(crate) fn restart_all(&mut self) {
+        for host in 0..self.hosts.len() {
+            if self.hosts[host].node.is_none() {
+                self.restart(host);
+            }
+        }
+    }
+
+    /// Sends SIGTERM to a node, unless fewer than three would stay.
+    pub(crate) fn terminate_if_enough_remain(&mut self, host: usize) {
+        if self.active_hosts().len() > 3 {
+            self.terminate(host);
+        }
+    }
+
+    /// Sends SIGTERM to a node, even if it is the last.
+    pub(crate) fn terminate(&mut self, host: usize) {
+        self.add_to_trace(&("terminate", host));
+        self.hosts[host].node.iter_mut().for_each(SimNode::leave);
+    }
+
+    /// Gives the disks to other hosts, as if the nodes got other addresses. No node may be running.
+    pub(crate) fn shuffle_disks(&mut self) {
+        self.add_to_trace(&"swap disks");
+        let mut disks: Vec<_> = self.hosts.iter().map(|host| host.disk.clone()).collect();
+        self.random.shuffle(&mut disks);
+        self.hosts.iter_mut().zip(disks).for_each(|(host, disk)| host.disk = disk);
+    }
+
+    /// Drops all coordinator messages to a host, until the network heals.
+    pub(crate) fn drop_coordinator_messages_to(&mut self, host: usize) {
+        self.add_to_trace(&("unanswered", host));
+        self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
+        self.host_without_coordinator_messages = Some(host);
+    }
+
+    pub(crate) fn freeze(&mut self, host: usize, ms: u64) {
+        self.add_to_trace(&("freeze", host, ms));
+        self.faults.mark_faulty([host], self.now_ms);
+        self.faults.freezes_ms.insert(self.now_ms);
+        self.hosts[host].frozen_until_ms = self.now_ms + ms;
+    }
+
+    /// Sets a host's clock.
+    pub(crate) fn set_clock_skew(&mut self, host: usize, skew_ms: i64) {
+        self.add_to_trace(&("set clock", host, skew_ms));
+        let now_ms = self.now_ms;
+        self.hosts[host].skews_ms.push((now_ms, skew_ms));
+    }
+
+    pub(crate) fn cut_off(&mut self, side: &BTreeSet<usize>, is_one_way: bool) {
+        self.add_to_trace(&("cut off", side, is_one_way));
+        let rest: BTreeSet<usize> = (0..self.hosts.len()).filter(|host| !side.contains(host)).collect();
+        let nodes_on =
+            |hosts: &&BTreeSet<usize>| self.active_hosts().into_iter().filter(|host| hosts.contains(host)).count();
+        let smaller = std::cmp::min_by_key(side, &rest, nodes_on);
+        self.faults.mark_faulty(smaller.iter().copied(), self.now_ms);
+        self.faults.has_cut = true;
+        self.faults.is_split |= self.are_clients_on && !smaller.is_subset(&self.hosts_without_clients);
+        self.network.cut_off(side, self.hosts.len(), is_one_way);
+    }
+
+    /// Cuts the connection between two hosts.
+    pub(crate) fn cut_link(&mut self, left: usize, right: usize) {
+        self.add_to_trace(&("part", left, right));
+        if left != right {
+            self.network.cut.extend([(left, right), (right, left)]);
+        }
+    }
+
+    /// Makes some links slow, and all of them lossy and unordered.
+    pub(crate) fn degrade_links(&mut self, loss_max: u8, slow_ms_max: u64) {
+        self.add_to_trace(&"spoil links");
+        if loss_max > HARMLESS_LOSS_PERCENT_MAX {
+            self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
+            self.faults.has_cut = true;
+        }
+        self.network.loss = self.random.u8(..=loss_max);
+        self.network.disorder = self.random.u8(..50);
+        for from in 0..self.hosts.len() {
+            for to in 0..self.hosts.len() {
+                if self.random.u8(..4) == 0 {
+                    let ms = self.random.u64(1..slow_ms_max);
+                    self.network.slow_ms.insert((from, to), ms);
+                }
+            }
+        }
+    }
+
+    /// Ends all faults of the network.
+    pub(crate) fn heal(&mut self) {
+        self.add_to_trace(&"heal");
+        self.network.heal();
+        self.host_without_coordinator_messages = None;
+    }
+}

@@ -1,0 +1,263 @@
+//! Carries messages and bytes between the hosts.
+
+use rondache_cluster::{member::MemberInfo, membership::exchange::MemberRecord, simulation::TrafficKind};
+use rondache_node::peers::{
+    bus::control::Control,
+    thread::{net::JoinedAs, seeds::SeedProbeResult},
+};
+use rondache_protocol::bus::identity::Identity;
+
+use super::{Event, NodeInput, World};
+use crate::{
+    node::{OutgoingMessage, SimNode, bus_addr, host_at},
+    wires::{Endpoint, WireEvent, WirePurpose},
+};
+
+/// The time limit for a handshake.
+const DIAL_DEADLINE_MS: u64 = 1_000;
+/// How long a node tries to connect directly before it asks another node to relay, as in `bus/relay.rs`.
+const RELAY_FALLBACK_DELAY_MS: u64 = 250;
+
+impl World {
+    pub(super) fn schedule_input(&mut self, at_ms: u64, host: usize, node_identity: Option<Identity>, what: NodeInput) {
+        self.sent += 1;
+        self.queue.insert((at_ms, self.sent), Event { host, node_identity, what });
+    }
+
+    /// Sends a control message. Messages between the same two hosts stay in order.
+    fn send(&mut self, from: usize, to: usize, node_identity: Option<Identity>, what: NodeInput) {
+        let via = self.relay_for(from, to);
+        let first_hop = via.map_or(to, |(via, _)| via);
+        if let Some(at_ms) =
+            self.network.arrival_ms(&mut self.random, TrafficKind::Control, (from, first_hop), self.now_ms)
+        {
+            self.schedule_input(at_ms, to, node_identity, what);
+        }
+    }
+
+    /// Returns a node that can relay between two hosts, if they cannot reach each other.
+    fn relay_for(&self, from: usize, to: usize) -> Option<Endpoint> {
+        if self.network.is_connected_both_ways(from, to) {
+            return None;
+        }
+        let reaches_both = |via: &usize| {
+            self.network.is_connected_both_ways(from, *via) && self.network.is_connected_both_ways(*via, to)
+        };
+        let via = (0..self.hosts.len()).find(|via| self.is_running(*via) && reaches_both(via))?;
+        self.hosts[via].node.as_ref().filter(|node| node.is_joined).map(|node| (via, node.identity))
+    }
+
+    pub(super) fn flush_outbox(&mut self, host: usize, node: &mut SimNode) {
+        for parcel in std::mem::take(&mut node.outbox) {
+            match parcel {
+                OutgoingMessage::Datagram(to, payload) => {
+                    let to = host_at(&to);
+                    for at_ms in self.network.datagram_arrivals_ms(&mut self.random, (host, to), self.now_ms) {
+                        self.schedule_input(at_ms, to, None, NodeInput::Datagram(payload.clone()));
+                    }
+                }
+                OutgoingMessage::Control(to, Control::Coordinator(_))
+                    if self.host_without_coordinator_messages == Some(self.host_by_node[&to]) => {}
+                OutgoingMessage::Control(to, message) => {
+                    self.send(host, self.host_by_node[&to], Some(to), NodeInput::Control(node.identity, message));
+                }
+                OutgoingMessage::Join(info) if node.founding.is_some() => {
+                    self.probe_for_former_cluster(host, node, &info)
+                }
+                OutgoingMessage::Join(info) => {
+                    let to = self.random.usize(..self.hosts.len());
+                    if to != host {
+                        self.send(host, to, None, NodeInput::Join(info));
+                    }
+                }
+                OutgoingMessage::Probe(of) => {
+                    let place = self.host_by_node[&of];
+                    let is_there = self.hosts[place].node.as_ref().is_some_and(|node| node.identity == of);
+                    if !is_there && place != host && self.network.is_connected_both_ways(host, place) {
+                        let at_ms = self.now_ms + 2 * self.network.delay_ms(&mut self.random, (host, place));
+                        self.schedule_input(at_ms, host, Some(node.identity), NodeInput::Absent(of));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Lets a restarted node ask all other hosts once for its former cluster, as in `thread/joining.rs`. If no
+    /// reachable host runs a member of a cluster, the node may start the cluster again by itself.
+    fn probe_for_former_cluster(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
+        let mut found = Vec::new();
+        for to in (0..self.hosts.len()).filter(|to| *to != host) {
+            match &self.hosts[to].node {
+                _ if !self.network.is_connected_both_ways(host, to) => found.push(SeedProbeResult::Silence),
+                None => found.push(SeedProbeResult::Nobody),
+                Some(other) if !other.is_joined => found.push(SeedProbeResult::SearchingNode(other.identity)),
+                Some(_) => self.send(host, to, None, NodeInput::Join(Box::new(me.clone()))),
+            }
+        }
+        let is_alone = !node.is_joined && found.len() + 1 == self.hosts.len();
+        if is_alone && node.founding.as_mut().is_some_and(|founding| founding.should_start_cluster(me.identity, &found))
+        {
+            self.add_to_trace(&("starts the cluster again", host));
+            let dead = |info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) };
+            let members = node.saved.members.iter().map(|member| dead(member.info.clone())).collect();
+            node.enter_cluster(self.now(), members, JoinedAs::FounderAgain);
+        }
+    }
+
+    pub(super) fn handle(&mut self, host: usize, node: &mut SimNode, what: NodeInput) {
+        let now = self.now();
+        match what {
+            NodeInput::Datagram(payload) => node.on_datagram(now, &payload),
+            NodeInput::Control(from, message) => node.on_control(now, from, message),
+            NodeInput::Join(info) if node.is_joined && joiner_supports_cluster_version(node, &info) => {
+                let joiner = info.identity;
+                let members = node.on_joiner(now, *info);
+                self.send(host, self.host_by_node[&joiner], Some(joiner), NodeInput::Welcome(members));
+            }
+            NodeInput::Join(_) => {}
+            NodeInput::Welcome(members) => node.enter_cluster(now, members, JoinedAs::Member),
+            NodeInput::Absent(of) => node.on_probe_refused(now, of),
+            NodeInput::Wire(wire, signal) => self.handle_wire_event(host, node, wire, signal),
+        }
+    }
+
+    fn handle_wire_event(&mut self, host: usize, node: &mut SimNode, wire: u64, signal: WireEvent) {
+        let now = self.now();
+        match signal {
+            WireEvent::Accept(used_for, from) => self.accept(host, node, wire, used_for, from),
+            WireEvent::Opened => {
+                if let Some(open) = self.wires.get_mut(wire) {
+                    open.is_open = true;
+                    node.on_link_open(wire);
+                }
+            }
+            WireEvent::TimedOut => {
+                if self.wires.get(wire).is_some_and(|wire| !wire.is_open) {
+                    self.break_wire(wire);
+                }
+            }
+            WireEvent::Broken => {
+                node.on_stream_broken(now, wire);
+                node.on_link_broken(now, wire);
+            }
+            // Bytes that were on their way when the wire broke are lost.
+            WireEvent::Bytes(_) if self.wires.get(wire).is_none() => {}
+            WireEvent::Bytes(bytes) => {
+                let answer = node.on_stream_bytes(wire, &bytes);
+                let answer = answer.or_else(|| node.on_link_bytes(now, wire, &bytes)).unwrap_or_default();
+                self.send_bytes(wire, &node.identity, answer);
+            }
+        }
+    }
+
+    /// Accepts a connection if it comes from a live member. The real check is in `bus/listener.rs`.
+    fn accept(&mut self, host: usize, node: &mut SimNode, wire: u64, used_for: WirePurpose, from: Identity) {
+        let Some(dialled) = self.wires.get(wire) else { return };
+        if !node.view.is_alive(&from) {
+            return self.break_wire(wire);
+        }
+        let (dialler, node_identity) = dialled.ends[0];
+        let at_ms = self.now_ms + self.network.delay_ms(&mut self.random, (host, dialler));
+        self.schedule_input(at_ms, dialler, Some(node_identity), NodeInput::Wire(wire, WireEvent::Opened));
+        match used_for {
+            WirePurpose::Forward => node.accept_link(dialler, wire),
+            WirePurpose::Stream(stream, session) => {
+                let hello = node.accept_stream(wire, from, (stream, session));
+                self.send_bytes(wire, &node.identity, hello);
+            }
+        }
+    }
+
+    /// Opens the simulated connections that a node needs for replication and remote requests.
+    pub(super) fn dial(&mut self, host: usize, node: &mut SimNode) {
+        let now = self.now();
+        for dialled in node.streams_to_dial(now) {
+            let used_for = WirePurpose::Stream(dialled.stream, dialled.session);
+            let wire = self.dial_one(host, node.identity, dialled.to, used_for);
+            node.assign_wire_to_stream(dialled.at, wire);
+        }
+        for (peer, to) in node.links_to_dial(now) {
+            let wire = self.dial_one(host, node.identity, to, WirePurpose::Forward);
+            node.register_dialled_link(peer, wire);
+        }
+    }
+
+    fn dial_one(&mut self, from: usize, me: Identity, to: Identity, used_for: WirePurpose) -> u64 {
+        let place = self.host_by_node[&to];
+        let via = self.relay_for(from, place);
+        let wire = self.wires.dial(&mut self.random, [(from, me), (place, to)], via);
+        if via.is_some() || self.network.is_connected_both_ways(from, place) {
+            let head_start_ms = if via.is_some() { RELAY_FALLBACK_DELAY_MS } else { 0 };
+            let at_ms = self.now_ms + head_start_ms + self.network.delay_ms(&mut self.random, (from, place));
+            self.schedule_input(at_ms, place, Some(to), NodeInput::Wire(wire, WireEvent::Accept(used_for, me)));
+        }
+        self.schedule_input(self.now_ms + DIAL_DEADLINE_MS, from, Some(me), NodeInput::Wire(wire, WireEvent::TimedOut));
+        wire
+    }
+
+    /// Sends the waiting bytes of a node's streams and links.
+    pub(super) fn send_frames(&mut self, host: usize, node: &mut SimNode) {
+        debug_assert_eq!(bus_addr(host), node.membership.me().addrs.bus);
+        let (frames, ended) = node.take_stream_frames();
+        let (more, more_ended) = node.take_link_frames();
+        for (wire, bytes) in frames.into_iter().chain(more) {
+            self.send_bytes(wire, &node.identity, bytes);
+        }
+        ended.into_iter().chain(more_ended).for_each(|wire| self.break_wire(wire));
+    }
+
+    fn send_bytes(&mut self, wire: u64, from: &Identity, mut bytes: Vec<u8>) {
+        let Some(used) = self.wires.get_mut(wire).filter(|_| !bytes.is_empty()) else { return };
+        let side = used.side_of(from);
+        let (place, node_identity) = used.ends[1 - side];
+        let arrival_ms = used.arrival_ms(side, &mut bytes, &self.network, &mut self.random, self.now_ms);
+        if let Some(at_ms) = arrival_ms {
+            self.schedule_input(at_ms, place, Some(node_identity), NodeInput::Wire(wire, WireEvent::Bytes(bytes)));
+        }
+    }
+
+    /// Breaks a simulated connection. Both ends are notified.
+    pub(super) fn break_wire(&mut self, id: u64) {
+        let Some(wire) = self.wires.remove(id) else { return };
+        for (place, node_identity) in wire.ends {
+            self.schedule_input(self.now_ms + 1, place, Some(node_identity), NodeInput::Wire(id, WireEvent::Broken));
+        }
+    }
+
+    /// Delivers bytes that a now healed partition has held up, and breaks connections that have timed out in one.
+    pub(super) fn resume_or_break_stalled_wires(&mut self) {
+        let (given_up, goes_on) = self.wires.poll_stalled_wires(&self.network, self.now_ms);
+        given_up.into_iter().for_each(|wire| self.break_wire(wire));
+        for (wire, side, bytes) in goes_on {
+            if let Some((_, from)) = self.wires.get(wire).map(|wire| wire.ends[side]) {
+                self.send_bytes(wire, &from, bytes);
+            }
+        }
+    }
+
+    /// Breaks the connections of a node that has ended, except across a partition, where the other end cannot notice
+    /// yet.
+    pub(super) fn end_wires_of(&mut self, node_identity: &Identity) {
+        for id in self.wires.involving_node(node_identity) {
+            let Some(wire) = self.wires.get(id) else { continue };
+            let was_passed_on = wire.via.is_some_and(|(_, via)| via == *node_identity);
+            if was_passed_on || self.network.is_connected_both_ways(wire.ends[0].0, wire.ends[1].0) {
+                self.break_wire(id);
+            }
+        }
+    }
+
+    /// Breaks a random open connection between two nodes.
+    pub(crate) fn break_random_wire(&mut self) {
+        if let Some(wire) = self.wires.random_open(&mut self.random) {
+            self.add_to_trace(&("break", wire));
+            self.break_wire(wire);
+        }
+    }
+}
+
+/// Whether the joining node supports this member's cluster version.
+fn joiner_supports_cluster_version(node: &SimNode, joiner: &MemberInfo) -> bool {
+    let version = node.node.settings.load().cluster.version;
+    version == 0 || rondache_node::peers::version::check_compatible(version, joiner.protocol).is_ok()
+}

@@ -1,0 +1,119 @@
+//! The faults of a round, and what `docs/guarantees.md` promises in spite of them.
+//!
+//! The promise depends only on the injected faults, never on how the nodes reacted to them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
+
+use rondache_config::cluster::PartitionPolicy;
+use rondache_protocol::bus::identity::Identity;
+
+use super::{Options, STEP_MS};
+
+/// The longest time that a write takes to reach a replica while no fault is injected. It allows for two reconnects.
+const REPLICATION_LAG_MS_MAX: u64 = 500;
+/// A replica that is frozen for this long may still count as in sync.
+const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
+
+/// The guarantees for the keys after a round of faults, weakest first. Each variant includes the weaker ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Guarantee {
+    /// No key shows a value that was replaced or deleted.
+    NoOutdatedValue,
+    /// Keys that no client has written since the first fault are still there.
+    OldKeysStay,
+    /// Nothing that was acknowledged is lost.
+    Linearizable,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Faults {
+    first_ms: Option<u64>,
+    /// The number of nodes when the round began.
+    nodes: usize,
+    /// The hosts that were dead, frozen, slow, or on the smaller side of a cut.
+    pub(super) faulty: BTreeSet<usize>,
+    /// The nodes whose process ended while their host was in `faulty`.
+    pub(super) killed: BTreeSet<Identity>,
+    /// When the last node in `killed` ended.
+    pub(super) killed_ms: u64,
+    /// How many nodes have ended in any way.
+    pub(super) ends: usize,
+    /// When nodes were frozen.
+    pub(super) freezes_ms: BTreeSet<u64>,
+    /// Whether the network has failed.
+    pub(super) has_cut: bool,
+    /// Whether clients could write on both sides of a cut.
+    pub(super) is_split: bool,
+    /// The time spans in which each node executed the commands of each slot.
+    executed: BTreeMap<(u16, Identity), Vec<RangeInclusive<u64>>>,
+}
+
+impl Faults {
+    pub(super) fn with_node_count(nodes: usize) -> Self {
+        Self { nodes, ..Self::default() }
+    }
+
+    pub(super) fn mark_faulty(&mut self, hosts: impl IntoIterator<Item = usize>, now_ms: u64) {
+        self.first_ms.get_or_insert(now_ms);
+        self.faulty.extend(hosts);
+    }
+
+    pub(super) fn record_slot_served_by(&mut self, slot: u16, node: Identity, now_ms: u64) {
+        let spans = self.executed.entry((slot, node)).or_default();
+        let since_ms = spans.pop_if(|span| span.end() + STEP_MS >= now_ms).map(|span| *span.start());
+        spans.push(since_ms.unwrap_or(now_ms - STEP_MS)..=now_ms + STEP_MS);
+    }
+
+    pub(crate) fn expected_guarantee(&self, options: &Options) -> Guarantee {
+        let replicas = options.replicas.min(self.nodes.saturating_sub(1));
+        let is_exact = match options.policy {
+            PartitionPolicy::Available => self.faulty.len() <= options.write_acks && !self.is_split,
+            PartitionPolicy::Majority => {
+                self.faulty.len() <= options.write_acks || self.killed.is_empty() && options.write_acks >= replicas
+            }
+        };
+        match self.faulty.len() <= replicas {
+            _ if options.lacks_memory => Guarantee::NoOutdatedValue,
+            _ if is_exact => Guarantee::Linearizable,
+            true => Guarantee::OldKeysStay,
+            false if options.policy == PartitionPolicy::Majority && self.killed.is_empty() => Guarantee::OldKeysStay,
+            false => Guarantee::NoOutdatedValue,
+        }
+    }
+
+    /// Whether a partition may have cut off a replica together with its owner. The replica may then have applied a
+    /// write that was never confirmed to the client, and cannot tell that write from a confirmed one. When the
+    /// partition heals, the replica reports the key as replaced, so the other side may delete the key.
+    pub(crate) fn may_isolate_replica_with_owner(&self, options: &Options) -> bool {
+        options.replicas > 1 && self.has_cut && self.faulty.len() > 1
+    }
+
+    /// Whether a write at `at_ms` had reached the replicas before the first fault.
+    pub(crate) fn was_replicated_before_faults(&self, at_ms: u64) -> bool {
+        self.first_ms.is_none_or(|first_ms| at_ms + REPLICATION_LAG_MS_MAX < first_ms)
+    }
+
+    /// Whether a failover may have promoted a replica that lacks the write at `write_ms`. A frozen replica misses
+    /// writes, but counts as in sync for a while. It can be promoted if a node is killed during that time.
+    pub(super) fn may_promote_replica_missing_write(&self, write_ms: u64) -> bool {
+        !self.killed.is_empty() && self.killed_ms <= write_ms + UNDETECTED_FREEZE_MS_MAX
+    }
+
+    /// Whether a write may have been lost with the node that executed it. Only then may the value that it replaced or
+    /// deleted reappear.
+    pub(crate) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
+        let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
+        let may_be_unsent =
+            self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
+        // A freeze alone does not excuse an old value: the frozen node knows that it may have missed writes.
+        let is_unknown = may_be_unsent
+            || self.has_cut
+            || self.killed.len() > 1
+            || self.may_promote_replica_missing_write(*write_ms.end());
+        let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
+        is_unknown && !self.was_replicated_before_faults(*write_ms.end()) && spans.any(overlaps)
+    }
+}

@@ -1,0 +1,521 @@
+//! A node from its start until every slot has an owner. [`rondache_cluster::restart`] has the rules.
+//!
+//! A node that is stopped while it loads finishes first, and saves anew. Holding all nodes back until the last has
+//! loaded would not avoid that: a node that has loaded cannot know whether another has begun to serve since.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use rondache_cluster::{
+    coordinator::FirstClaimKind,
+    proof::{FreshnessEvidence, SnapshotFile, StalenessReason, Verdict, judge_freshness},
+    restart::{NodeRun, Offer, RestartMessage, RestoreSources, SlotBits},
+    storage::{Order, Storage},
+};
+use rondache_node::{
+    Node,
+    peers::{
+        catalog::Catalog,
+        problems::{self, DataLossKind},
+        thread::net::JoinedAs,
+    },
+    report::logging,
+};
+use rondache_protocol::bus::{
+    changes::{ALL_DATABASES, Change, ChangeList, Kind},
+    identity::{ClusterId, Identity},
+};
+use rondache_store::DATABASES;
+use rondache_system::clock;
+use tokio::sync::{Mutex, oneshot};
+
+use super::coordination::{Coordination, Output, TICK};
+use crate::lifecycle::snapshots::{
+    files,
+    files::{FoundSnapshot, LastRun, LastRunFiles, LoadScope, MissedStop},
+    loading,
+    loading::LoadError,
+};
+
+/// How often a restarting node announces to the members which slots its snapshot contains.
+const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
+/// A short wait with three uses. A restarting node that knows of no snapshot waits this long for former members, which
+/// may be starting too. A wait for members is reported as a problem after this time. And once all slots have owners,
+/// the node waits this long before it announces that.
+const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
+
+/// If loaded snapshots prove outdated, this node deletes the stale keys of each slot that it takes over, because the
+/// previous owner may not have done so yet. This cleanup ends once the node has taken over no slot for this long.
+const OUTDATED_KEY_CLEANUP_LINGER: Duration = Duration::from_secs(10);
+
+const REFUSED_SNAPSHOT_HINT: &str =
+    "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
+
+/// The state of a node from its start until every slot has an owner, including the loading of its snapshot.
+#[derive(Debug)]
+pub(super) struct Restart {
+    last_run_files: LastRunFiles,
+    /// Whether this node has made a new cluster.
+    is_founder: bool,
+    /// What each live member, including this node, has announced about its snapshot and its last run.
+    offers: BTreeMap<Identity, Offer>,
+    offered: Option<Instant>,
+    /// When the most recent member was added to `offers`. The wait for missing members counts from here.
+    last_offer_at: Instant,
+    /// The slots that are being loaded, and the channel on which the loading thread reports success or failure.
+    loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
+    phase: Phase,
+    /// The shutdown snapshot that this node has loaded.
+    loaded: Option<SnapshotFile>,
+    /// Set if the loaded snapshots have proved outdated: the slots whose strings and hashes this node has yet to
+    /// delete, and the time of the last such deletion.
+    outdated: Option<(BTreeSet<u16>, Instant)>,
+    /// The id of the last stop that this node has missed, and for which it has had the keys deleted.
+    last_missed_stop: Option<u64>,
+    /// The generations (start times) of all members seen since this node started. Bound: one per peer in `Routing`.
+    generations: BTreeSet<u64>,
+    /// The present content of the `.run` file: the id of this run (one process lifetime), and whether the node lacked
+    /// a quorum.
+    recorded: Arc<Mutex<Option<(NodeRun, bool)>>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Some slots have no owner yet.
+    Vacant,
+    /// Every slot has had an owner since this instant. The links to the other members may not be there yet.
+    Opened(Instant),
+    Over,
+}
+
+impl Restart {
+    pub(super) fn new(node: &Node, last_run_files: LastRunFiles) -> Self {
+        node.snapshots.is_restarting.store(true, Relaxed);
+        node.snapshots.is_loading.store(last_run_files.is_alone && last_run_files.snapshot.is_some(), Relaxed);
+        node.snapshots.state.lock().run_at_start = LastRun::read_recorded_run(&node.settings.load());
+        Self {
+            last_run_files,
+            is_founder: false,
+            offers: BTreeMap::new(),
+            offered: None,
+            last_offer_at: clock::instant(),
+            loading: None,
+            phase: Phase::Vacant,
+            loaded: None,
+            outdated: None,
+            last_missed_stop: None,
+            generations: BTreeSet::new(),
+            recorded: Arc::default(),
+        }
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.last_run_files.is_alone
+    }
+
+    /// Whether a node that starts its cluster has to leave the slots unclaimed at first, because snapshots may restore
+    /// them.
+    pub(super) fn may_restore(&self) -> bool {
+        self.last_run_files.snapshot.is_some()
+            || !self.last_run_files.is_alone && self.last_run_files.offer.served.is_some()
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.phase == Phase::Over && !self.may_hold_outdated_keys()
+    }
+
+    /// Whether the deletion of outdated keys is under way.
+    pub(super) fn may_hold_outdated_keys(&self) -> bool {
+        self.outdated.is_some()
+    }
+}
+
+impl Coordination {
+    /// Begins the restart, once the node has joined or started a cluster.
+    pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs) {
+        let restart = &mut self.restart;
+        (restart.is_founder, restart.last_offer_at) = (role == JoinedAs::Founder, clock::instant());
+        if restart.last_run_files.cluster.is_some_and(|before| before != cluster) {
+            restart.last_run_files.offer = Offer::default();
+        }
+        restart.last_run_files.cluster = Some(cluster);
+        restart.offers.insert(self.node.cluster.identity, restart.last_run_files.offer.clone());
+        self.discard_snapshot_if_outdated(true);
+        if role != JoinedAs::Member && !self.restart.may_restore() {
+            self.claim_vacant_slots(&SlotBits::from_predicate(|slot| slot < self.coordinator.table().slots()), false);
+        }
+    }
+
+    /// Whether a requested shutdown must wait until the restart is complete. This node's snapshot counts as outdated as
+    /// soon as any member serves clients, so the next start could not use it. To keep the keys, the node must then
+    /// finish loading them, and save a new snapshot. It must also finish deleting outdated keys, or it would save them.
+    pub(super) fn must_finish_restart(&self) -> bool {
+        let (restart, snapshots) = (&self.restart, &self.node.snapshots);
+        let has_keys =
+            restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
+        // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
+        let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members.load(Relaxed);
+        if restart.phase == Phase::Vacant { has_keys && may_have_begun } else { restart.may_hold_outdated_keys() }
+    }
+
+    pub(super) fn on_snapshot_offer(&mut self, from: Identity, offer: Offer) {
+        self.check_if_member_outdates_snapshot(&offer);
+        if self.restart.phase == Phase::Vacant && self.restart.offers.insert(from, offer).is_none() {
+            self.restart.last_offer_at = clock::instant();
+        }
+    }
+
+    pub(super) fn on_member_restart_complete(&mut self, from: Identity, offer: &Offer) {
+        self.check_if_member_outdates_snapshot(offer);
+        self.restart.offers.remove(&from);
+    }
+
+    /// Checks whether a member that joins late has served clients since the cluster's snapshots were saved. If so, the
+    /// snapshots may lack its writes. All members then begin to delete the strings and hashes that they hold outside
+    /// whole databases.
+    fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
+        let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
+        let (cluster, offers) = (self.restart.last_run_files.cluster, &[offer]);
+        let verdict = |file| {
+            judge_freshness(FreshnessEvidence::Saved { file, cluster, offers, is_vacant: true, awaits_members: false })
+        };
+        if !was_here && matches!(self.restart.loaded.as_ref().map(verdict), Some(Verdict::Flush(_))) {
+            self.broadcast(RestartMessage::Outdated);
+            self.begin_deleting_outdated_keys();
+        }
+    }
+
+    /// Lists in the catalog the members that took no part in the cluster's last stop, and checks whether this node is
+    /// listed. If so, its claims outrank restored ones, but no change list can tell it what clients deleted while it
+    /// was away. So all members delete their strings and hashes, as for outdated snapshots.
+    pub(super) fn check_for_missed_stop(&mut self) {
+        let (catalog, restart) = (&self.node.cluster.catalog, &mut self.restart);
+        if let Some(MissedStop { id, members }) =
+            restart.last_run_files.missed_stop.take_if(|_| catalog.read(Catalog::is_initialized))
+        {
+            catalog.record_missed_stop(&members, id);
+        }
+        let missed = catalog.stop_missed_by(&self.node.cluster.identity);
+        if missed.is_some() && missed != restart.last_missed_stop {
+            restart.last_missed_stop = missed;
+            tracing::warn!("this node was away while the cluster was stopped, so all strings and hashes are deleted");
+            self.broadcast(RestartMessage::Outdated);
+            self.begin_deleting_outdated_keys();
+        }
+    }
+
+    /// Handles a member's message that keys are outdated. The member repeats it while it deletes them.
+    pub(super) fn on_member_deleting_outdated_keys(&mut self) {
+        match &mut self.restart.outdated {
+            Some((_, active)) => *active = clock::instant(),
+            None => self.begin_deleting_outdated_keys(),
+        }
+    }
+
+    fn begin_deleting_outdated_keys(&mut self) {
+        self.restart.loaded = None;
+        let whole = (0..DATABASES).filter_map(|db| self.node.store.database(db).whole_slot());
+        self.node.cluster.problems.raise_loss(
+            DataLossKind::OldDatabases,
+            whole.filter(|slot| self.node.cluster.routing.is_mine(*slot)).count() as u64,
+            "a late member showed that it has served clients after the snapshots, so whole databases may be old",
+            "check your queues; the strings and hashes of the other databases are deleted",
+        );
+        self.restart.outdated = Some(((0..self.coordinator.table().slots()).collect(), clock::instant()));
+    }
+
+    pub(super) fn tick_restart(&mut self) {
+        self.delete_outdated_keys();
+        let restart = &mut self.restart;
+        restart.generations.extend(self.view.live().map(|member| member.info.identity.generation));
+        // Do not go on with the restart if the node is leaving before it has served. Its snapshot then stays valid.
+        if self.departure.is_some() && self.node.snapshots.is_restarting.load(Relaxed) {
+            return;
+        }
+        // Send no `Offer` until a standalone `dump.rdb` is loaded. That file provides all slots, which an `Offer`
+        // cannot express. A joining node waits for the missing offer, and so claims none of the slots meanwhile.
+        let has_all = restart.last_run_files.has_standalone_dump_to_load()
+            || restart.last_run_files.is_alone && restart.loading.is_some();
+        let may_offer = restart.phase == Phase::Vacant && !has_all;
+        if may_offer && restart.offered.is_none_or(|at| clock::since(at) >= SNAPSHOT_OFFER_INTERVAL) {
+            restart.offered = Some(clock::instant());
+            self.broadcast(RestartMessage::Offer(Box::new(self.restart.last_run_files.offer.clone())));
+        }
+        let restart = &mut self.restart;
+        if let Some((slots, mut outcome)) = restart.loading.take() {
+            match outcome.try_recv() {
+                Err(oneshot::error::TryRecvError::Empty) => restart.loading = Some((slots, outcome)),
+                is_loaded => self.end_loading(&slots, is_loaded.unwrap_or(false)),
+            }
+            return;
+        }
+        match restart.phase {
+            Phase::Vacant if self.coordinator.table().is_complete() => self.complete_restart(),
+            Phase::Vacant => {
+                restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
+                let is_member_wait_over = self.is_member_wait_over();
+                self.discard_snapshot_if_outdated(!is_member_wait_over);
+                if is_member_wait_over {
+                    self.load_or_claim_own_slots();
+                }
+            }
+            Phase::Opened(at) if clock::since(at) >= BRIEF_MEMBER_WAIT => {
+                restart.phase = Phase::Over;
+                self.broadcast(RestartMessage::Opened(Box::new(self.restart.last_run_files.offer.clone())));
+            }
+            Phase::Opened(_) | Phase::Over => {}
+        }
+    }
+
+    /// Whether all members that may know of snapshots have joined, or the wait for them has timed out. Also updates
+    /// `awaits_members`, and reports a long wait as a problem.
+    fn is_member_wait_over(&self) -> bool {
+        let (restart, node) = (&self.restart, &self.node);
+        let has_all_offers = self.view.live().all(|member| restart.offers.contains_key(&member.info.identity));
+        if !has_all_offers || self.view.members.is_empty() || !node.cluster.catalog.read(Catalog::is_initialized) {
+            return false;
+        }
+        let awaited = RestoreSources::of(&restart.offers).missing_members(&self.view);
+        let patience = match (self.view.quorum_population() == self.view.live().count(), awaited.is_empty()) {
+            (true, true) => Duration::ZERO,
+            (_, true) => BRIEF_MEMBER_WAIT,
+            (_, false) => Duration::from_millis(node.settings.load().snapshots.restore_wait_ms),
+        };
+        let waited = clock::since(restart.last_offer_at);
+        let awaits_members = waited < patience && !awaited.is_empty();
+        node.snapshots.awaits_members.store(awaits_members, Relaxed);
+        if awaits_members && waited >= BRIEF_MEMBER_WAIT {
+            node.cluster.problems.raise(
+                SNAPSHOT_OFFER_INTERVAL,
+                format!("requests wait for {} more nodes, which may have keys from before the restart", awaited.len()),
+                "start these nodes; the cluster goes on without them after restore-wait, or after 'rondache forget --force'",
+            );
+        }
+        waited >= patience
+    }
+
+    /// Begins to load the unowned slots that this node's snapshot provides. If there are none, claims this node's share
+    /// of the slots that are in no snapshot.
+    fn load_or_claim_own_slots(&mut self) {
+        let (me, table, sources) =
+            (self.node.cluster.identity, self.coordinator.table(), RestoreSources::of(&self.restart.offers));
+        let last_run_files = &mut self.restart.last_run_files;
+        let has_all = last_run_files.has_standalone_dump_to_load();
+        let share = |has_keys: bool| {
+            let is_mine = |slot| if has_all { has_keys } else { sources.claimant(slot) == Some((me, has_keys)) };
+            SlotBits::from_predicate(|slot| slot < table.slots() && table.owner(slot).is_none() && is_mine(slot))
+        };
+        let (filled, empty) = (share(true), share(false));
+        let Some(found) = last_run_files.snapshot.take_if(|_| filled.iter().next().is_some()) else {
+            return self.claim_vacant_slots(
+                &SlotBits::from_predicate(|slot| filled.contains(slot) || empty.contains(slot)),
+                false,
+            );
+        };
+        self.restart.loaded = (found.load_scope() == LoadScope::Once).then(|| found.file.clone());
+        self.node.snapshots.is_loading.store(true, Relaxed);
+        let (node, slots, (done, outcome)) = (self.node.clone(), filled.clone(), oneshot::channel());
+        self.outputs
+            .push(Output::Job(Box::new(move || _ = done.send(load_slots_from_snapshot(&node, &found, &slots)))));
+        self.restart.loading = Some((filled, outcome));
+    }
+
+    fn end_loading(&mut self, slots: &SlotBits, is_loaded: bool) {
+        if self.node.shutdown.is_cancelled() {
+            return;
+        }
+        let is_dropped = |slot: &u16| !is_loaded || self.coordinator.table().owner(*slot).is_some();
+        slots
+            .iter()
+            .filter(is_dropped)
+            .for_each(|slot| self.node.store.with_slot_control(slot, |control| control.drop_unused_snapshot_keys()));
+        self.restart.loaded.take_if(|_| !is_loaded);
+        self.claim_vacant_slots(slots, is_loaded);
+        self.node.snapshots.is_loading.store(self.restart.is_alone(), Relaxed);
+    }
+
+    /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports unusable
+    /// snapshots and slots that start empty as data loss. `has_keys`: the slots were loaded from a snapshot.
+    fn claim_vacant_slots(&mut self, slots: &SlotBits, has_keys: bool) {
+        let (count, last_run_files) = (slots.iter().count() as u64, &mut self.restart.last_run_files);
+        let problems = self.node.cluster.problems.clone();
+        for refusal in last_run_files.refusals.drain(..) {
+            problems.raise_loss(DataLossKind::RefusedSnapshots, 1, &refusal, REFUSED_SNAPSHOT_HINT);
+        }
+        let was_keeping_keys = !self.restart.is_founder
+            && (!last_run_files.is_alone || files::stop_snapshot_path(&self.node.settings.load()).is_some());
+        if count > 0 {
+            self.begin_serving();
+        }
+        if count == 0 || self.node.snapshots.is_restarting.load(Relaxed) {
+            return;
+        }
+        if was_keeping_keys && !has_keys {
+            problems.raise_loss(
+                DataLossKind::EmptySlots,
+                count,
+                &format!("{count} of 16384 slots began empty at a restart, because no usable snapshot had them"),
+                "expect more loads; keys outlast a planned stop if all nodes have a 'dir', and are back in time",
+            );
+        }
+        let founding = match has_keys {
+            _ if self.restart.is_founder => FirstClaimKind::First,
+            true => FirstClaimKind::Restored,
+            false => FirstClaimKind::Again,
+        };
+        self.with_coordinator(|coordinator, io| coordinator.claim_vacant(io, slots.iter(), founding));
+    }
+
+    /// Completes the restart and begins to serve. Called once every slot has an owner.
+    fn complete_restart(&mut self) {
+        self.restart.phase = Phase::Opened(clock::instant());
+        self.restart.offers.clear();
+        self.node.snapshots.awaits_members.store(false, Relaxed);
+        self.discard_snapshot_if_outdated(false);
+        // Report an unusable snapshot as a problem, not as data loss. Every slot has an owner by now, so other members
+        // have the snapshot's keys, or have already reported their loss.
+        for refusal in self.restart.last_run_files.refusals.drain(..) {
+            self.node.cluster.problems.raise(problems::ONE_TIME_PROBLEM_TTL, refusal, REFUSED_SNAPSHOT_HINT);
+        }
+        self.begin_serving();
+        if self.node.snapshots.is_loading.swap(false, Relaxed) {
+            logging::log_ready(&self.node.settings.load());
+        }
+    }
+
+    /// Lets another thread write the `.run` file, if the node serves and the file is not up to date.
+    pub(super) fn schedule_run_file_update(&mut self) {
+        let job = self.run_file_update_job();
+        self.outputs.extend(job.map(|job| Output::Job(Box::new(job))));
+    }
+
+    /// Returns a job that records in the `.run` file that this node serves. `None` if the file is up to date, the node
+    /// does not serve, or an earlier job still runs (a disk may hang).
+    fn run_file_update_job(&mut self) -> Option<impl FnOnce() + Send + use<>> {
+        let (node, is_cut_off) = (self.node.clone(), !self.view.has_quorum());
+        let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };
+        let mut recorded = self.restart.recorded.clone().try_lock_owned().ok()?;
+        let serves = !node.snapshots.is_restarting.load(Relaxed) && !self.stop.has_stopped_serving();
+        (serves && *recorded != Some((run, is_cut_off))).then_some(move || {
+            let _alone = node.snapshots.recording.lock();
+            // After shutdown, `saving::save_at_shutdown` writes the final content, which this job must not overwrite.
+            if node.shutdown.is_cancelled() {
+                return;
+            }
+            match (LastRun { cluster, run, is_cut_off, ended: None }).write(&node.settings.load()) {
+                Ok(()) => *recorded = Some((run, is_cut_off)),
+                Err(failure) => node.cluster.problems.raise(
+                    problems::ONGOING_PROBLEM_TTL,
+                    failure,
+                    "a restart of all nodes may use outdated keys: make room in 'dir', or let this node write there",
+                ),
+            }
+        })
+    }
+
+    /// Lets the node serve. First invalidates the snapshot of the last stop, because serving makes it outdated. If the
+    /// snapshot cannot be invalidated, the node shuts down without serving, so that the snapshot stays correct.
+    fn begin_serving(&mut self) {
+        if !self.node.snapshots.is_restarting.swap(false, Relaxed) {
+            return;
+        }
+        // Write the `.run` file synchronously before serving. Later updates run in the background.
+        self.run_file_update_job().into_iter().for_each(|job| job());
+        let node = self.node.clone();
+        let remove = move || {
+            let _no_save = node.snapshots.saving.lock();
+            files::remove_stop_snapshot(&node.settings.load())
+                .map_err(|error| format!("cannot delete the snapshot of the last stop: {error}"))
+        };
+        if self.restart.recorded.try_lock().is_ok_and(|recorded| recorded.is_some()) {
+            // Delete in the background, which takes a moment for a large file. The `.run` file already marks the
+            // snapshot as outdated.
+            self.outputs
+                .push(Output::Job(Box::new(move || remove().unwrap_or_else(|failure| tracing::warn!("{failure}")))));
+        } else if let Err(failure) = remove() {
+            self.node.snapshots.is_restarting.store(true, Relaxed);
+            self.node.cluster.control.loss.get_or_init(|| format!("{failure}; let this node write in its 'dir'"));
+            self.node.shutdown.cancel();
+        }
+    }
+
+    /// Gives up loading the snapshot if the members' offers show that it may be outdated, or if every slot already has
+    /// an owner.
+    fn discard_snapshot_if_outdated(&mut self, awaits_members: bool) {
+        let Restart { last_run_files, offers, phase, .. } = &mut self.restart;
+        let Some(found) = last_run_files.snapshot.take() else { return };
+        let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *phase == Phase::Vacant);
+        match judge_freshness(FreshnessEvidence::Saved {
+            file: &found.file,
+            cluster: last_run_files.cluster,
+            offers,
+            is_vacant,
+            awaits_members,
+        }) {
+            Verdict::Serve(_) | Verdict::Wait => last_run_files.snapshot = Some(found),
+            Verdict::Flush(doubt @ StalenessReason::NotVacant) => {
+                tracing::info!("{} is not loaded: {doubt}", found.path.display())
+            }
+            Verdict::Flush(doubt) => last_run_files.refuse(&self.node.settings.load(), &found.path, &doubt),
+        }
+    }
+
+    /// Once the loaded snapshots have proved outdated, deletes the strings and hashes of each slot as soon as this node
+    /// owns it. Runs on every tick, because slots move when the member that revealed the outdated snapshots joins.
+    fn delete_outdated_keys(&mut self) {
+        let Some((pending, active)) = &mut self.restart.outdated else { return };
+        let flush = Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush };
+        let (list, now) = (Arc::new(ChangeList { changes: vec![flush], ..ChangeList::default() }), clock::instant());
+        let is_next = |slot: &u16| self.node.cluster.routing.is_mine(*slot) && clock::since(now) < TICK;
+        for slot in pending.extract_if(.., is_next) {
+            self.storage.execute_order(slot, Order::Merge(list.clone()));
+            *active = now;
+        }
+        if self.restart.phase == Phase::Vacant {
+            *active = now;
+        }
+        if pending.iter().any(|slot| self.node.cluster.routing.is_mine(*slot)) {
+            // Slots are left for the next tick. They may move first, to a member that had no link at the first message.
+            return self.broadcast(RestartMessage::Outdated);
+        }
+        self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_KEY_CLEANUP_LINGER);
+    }
+}
+
+/// Loads `slots` from the snapshot, and returns whether that succeeded. A standalone node exits if its `dump.rdb`
+/// cannot be loaded, or if the keys do not fit into memory and `maxmemory-policy` forbids dropping them.
+fn load_slots_from_snapshot(node: &Arc<Node>, found: &FoundSnapshot, slots: &SlotBits) -> bool {
+    let Err(error) = loading::load(node, found, slots) else {
+        if found.load_scope() == LoadScope::InPart {
+            let whole = (0..DATABASES).filter_map(|db| node.store.database(db).whole_slot());
+            let (whole, all) = (whole.filter(|slot| slots.contains(*slot)).count(), slots.iter().count());
+            let what = format!(
+                "{all} of 16384 slots began with only their whole databases and restore-prefixes, from {}, which may be old",
+                found.path.display()
+            );
+            for (loss, count) in [(DataLossKind::EmptySlots, all), (DataLossKind::OldDatabases, whole)] {
+                node.cluster.problems.raise_loss(loss, count as u64, &what, "expect more loads, and check your queues");
+            }
+        }
+        return true;
+    };
+    let failure = format!("cannot load {}: {error}", found.path.display());
+    if node.shutdown.is_cancelled() {
+        tracing::info!("{} stays for the next start", found.path.display());
+    } else if found.load_scope() == LoadScope::Alone || matches!(error, LoadError::Memory(_)) {
+        node.cluster.control.loss.get_or_init(|| failure);
+        node.shutdown.cancel();
+    } else {
+        node.cluster.problems.raise_loss(
+            DataLossKind::RefusedSnapshots,
+            1,
+            &failure,
+            "its slots begin empty; check the disk",
+        );
+        files::set_stop_snapshot_aside(&node.settings.load());
+    }
+    false
+}

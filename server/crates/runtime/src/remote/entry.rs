@@ -1,0 +1,819 @@
+//! The entry node's side of remote requests, without a socket.
+//!
+//! [`EntryNode::execute_and_collect_remote`] executes a batch, and gathers the requests for other nodes in a
+//! [`RemoteBatch`]. [`EntryNode::make_progress`] drives them until each has a reply: it sends them, retries, and
+//! executes those whose slot has become this node's own.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use rondache_commands::{
+    executor::{
+        batch::{BatchEnd, BatchMode, DelayReason, Input, RemoteRequestCollector},
+        execute::{Executor, ForwardedGroupState, PreparedCommand, RemoteRoute},
+        place::ExecutionTarget,
+    },
+    handlers::{generic, registry, timing},
+};
+use rondache_config::settings::Settings;
+use rondache_node::{
+    Node,
+    peers::{
+        Cluster, problems,
+        routing::{PeerIndex, Route, Routing},
+    },
+    session::{
+        Session, Watch,
+        caller::Caller,
+        take_reply_suppression,
+        transaction::{discard_queue, end},
+        written::encode_slot_positions,
+    },
+    state::{blocked::BlockedHandle, unacked::UnackedWrite},
+};
+use rondache_protocol::{
+    bus::{
+        forward::{LoadWaitMode, RequestOptions, Status},
+        identity::WriteId,
+        replicate::SlotPosition,
+    },
+    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge},
+    resp::{
+        request::{RequestLimits, RequestParser},
+        writer::{ReplyLimit, RespVersion},
+    },
+};
+use rondache_request::{
+    args::Args,
+    encode::{write_request, write_subrequest_for_slot},
+    failure::ForwardFailure,
+    keys::{Slots, Split, keys_by_slot, mark_slots_refused},
+    timeout,
+};
+use rondache_store::keyspace::shielded::ReadingClient;
+use rondache_system::clock;
+
+use super::{
+    batch::{
+        BUFFERED_REPLY_BYTES_MAX, Kind, NO_SLOT, NewRequest, PlainBatchState, RemoteBatch, RemoteRequest,
+        RetrySchedule, State, Target, WaitingReads,
+        blocking::Blocking,
+        first_ready::CrossSlotBlockingPop,
+        transaction::{CrossSlotTransaction, Transaction},
+        wait::WaitCommandState,
+    },
+    links::RemoteBatchKey,
+    merge::SplitCommand,
+    worker::Worker,
+};
+
+/// The state of a batch's remote requests.
+pub enum Progress {
+    /// The batch waits for replies, for a change of a route, or for its next retry.
+    Waiting,
+    /// This node's own writes must first be acknowledged by replicas.
+    Written(Vec<UnackedWrite>),
+    /// Many reply bytes are buffered. Send the complete replies to the client first: see
+    /// [`RemoteBatch::take_ready_replies`].
+    Partial,
+    /// Every request of the batch has a reply or has failed.
+    Complete,
+}
+
+/// A client's session, on a worker of its entry node.
+pub struct EntryNode<'e> {
+    node: &'e Arc<Node>,
+    session: &'e mut Session,
+    worker: &'e mut Worker,
+    /// A blocking command whose slot has moved to this node. From now on it waits here, like a local one.
+    pub blocked_locally: Option<BlockedHandle>,
+}
+
+impl<'e> EntryNode<'e> {
+    /// Joins a session and its worker for one batch.
+    pub fn new(node: &'e Arc<Node>, session: &'e mut Session, worker: &'e mut Worker) -> Self {
+        Self { node, session, worker, blocked_locally: None }
+    }
+
+    /// Executes a batch. Returns why it ended, and a handle for its requests that still await remote replies or
+    /// replicas' acknowledgements, if any.
+    pub fn execute_and_collect_remote(
+        &mut self,
+        parser: &mut RequestParser,
+        buf: &[u8],
+        from: &mut usize,
+        out: &mut Vec<u8>,
+        now: impl FnOnce() -> Instant,
+    ) -> (BatchEnd, Option<RemoteBatchKey>) {
+        let worker = &mut *self.worker;
+        worker.runner.tools.scratch.clear();
+        let mut remote = worker.links.take_spare_batch();
+        let input = Input { parser, buf, from };
+        let end = worker.runner.run(self.node, self.session, input, out, BatchMode::Collect(&mut *remote));
+        remote.unacked.append(&mut worker.runner.tools.scratch.unacked);
+        self.session.remote.preface.take_if(|_| !matches!(end, BatchEnd::Before(_)));
+        if remote.is_empty() && remote.unacked.is_empty() {
+            worker.links.recycle_batch(remote);
+            return (end, None);
+        }
+        if let Kind::Plain(PlainBatchState { begins_watch: true, .. }) = remote.kind {
+            // The owner may still hold an old watch that this batch has ended. Release it first, or the new WATCH would
+            // add its keys to the old watch.
+            worker.links.release_client_state(self.session.client.id);
+        }
+        let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
+        // Send the client's address and name for the owner's slow log. To decide whether a request may enter that log,
+        // this node can only use its own settings. The owner may log more, so always send them if the client has a
+        // name.
+        remote.client = (remote.may_enter_slow_log || !name.is_empty()).then_some((client.addr, name));
+        if self.session.read_wait.is_over {
+            remote.end_read_wait();
+        }
+        let (now, patience) = (now(), Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms));
+        let deadline = if let Kind::Wait(wait) = remote.kind { wait.deadline(now, patience) } else { now + patience };
+        remote.schedule = RetrySchedule::new(now, Some(deadline));
+        (end, Some(worker.links.insert(remote)))
+    }
+
+    /// Sends, retries or locally executes a batch's waiting requests, and fails them at the deadline. Returns what the
+    /// caller has to do next.
+    pub fn make_progress(&mut self, key: RemoteBatchKey, now: Instant) -> Progress {
+        let node = self.node;
+        let routing = &node.cluster.routing;
+        let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
+        loop {
+            let Some(remote) = self.worker.links.batch_mut(key) else { return Progress::Complete };
+            if remote.schedule.pause.is_some() {
+                self.worker.links.schedule_pending_retry(key, now, patience);
+                continue;
+            }
+            if let Some(reads) = remote.waiting_reads() {
+                let wait = &mut self.session.read_wait;
+                wait.is_over |= reads.is_over;
+                wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
+            }
+            // Give up the parts of a split command that are addressed to dead nodes. Do that only after the backoff,
+            // and only until the deadline. Otherwise this loop could spin: the next round of a command on all keys may
+            // address the same dead node again.
+            let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
+            if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
+                remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
+            }
+            if remote.unresolved == 0 && !remote.unacked.is_empty() {
+                return Progress::Written(std::mem::take(&mut remote.unacked));
+            }
+            if remote.unresolved == 0 {
+                if self.begin_next_round(key, now, patience) {
+                    continue;
+                }
+                return Progress::Complete;
+            }
+            if remote.replies.len() > BUFFERED_REPLY_BYTES_MAX {
+                if remote.ready_prefix_len() > 0 {
+                    return Progress::Partial;
+                }
+                // Allow twice the local reply limit, because other nodes may hold more data than this one.
+                let len_max = || 2 * node.memory.len_max().min(node.memory.forwarded_len_max());
+                if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max) {
+                    remote.fail_all_unsent(ForwardFailure::ReplyTooLarge);
+                }
+                if remote.unresolved == 0 {
+                    continue;
+                }
+            }
+            if let Kind::Blocking(_) = remote.kind {
+                remote.update_blocking_deadline(now, patience);
+            }
+            if routing.should_stop_waiting(remote.schedule.deadline, now) {
+                if remote.end_wait_if_timed_out(now) {
+                    continue;
+                }
+                if remote.fail_writes_lacking_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
+                    (remote.schedule.deadline, remote.schedule.retry_at) = (Some(now + patience / 5), None);
+                    continue;
+                }
+                remote.fail_reads_at_busy_peers(routing);
+                if remote.items.iter().any(|item| matches!(item.state, State::Sent { .. })) {
+                    node.cluster.problems.raise(
+                        problems::ONE_TIME_PROBLEM_TTL,
+                        "requests have failed because another node did not reply within request-deadline".to_owned(),
+                        "look for slow commands (SLOWLOG) there, and for large values on a slow link",
+                    );
+                }
+                remote.fail_all_unresolved(|item| timeout_failure(&node.cluster, item));
+                continue;
+            }
+            if !is_due && !remote.has_new_route(routing) || !remote.has_unsent_requests() {
+                return Progress::Waiting;
+            }
+            let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
+            self.worker.links.dispatch(key, routing, now, &mut local_indexes);
+            self.run_requests_locally(key, &local_indexes, now);
+            local_indexes.clear();
+            self.worker.local_indexes = local_indexes;
+        }
+    }
+
+    /// Once all replies have arrived, adds the next requests of a command that needs several round trips, such as WAIT.
+    /// Returns whether there are any.
+    fn begin_next_round(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) -> bool {
+        let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
+        let Some(remote) = links.batch_mut(key) else { return false };
+        match remote.kind {
+            Kind::Plain(_) | Kind::Blocking(_) | Kind::Everywhere => return false,
+            Kind::Transaction(_) => return remote.start_stage(),
+            Kind::AllSlots(_) => {
+                let Some(has_progress) = remote.next_all_slots_round(routing) else { return false };
+                if has_progress {
+                    (remote.schedule.deadline, remote.schedule.tries) = (Some(now + patience), 0);
+                }
+                links.back_off_batch(key, now);
+            }
+            Kind::Wait(wait) => {
+                let at = remote.next_wait_poll(now, !routing.has_live_peers());
+                let Some(remote) = at.and_then(|at| links.schedule_next_poll(key, at)) else { return false };
+                push_wait_poll(routing, self.session, wait.new_request, remote);
+                remote.schedule.deadline = Some(wait.deadline(now, patience));
+            }
+            Kind::FirstReady(_) => {
+                let Some(at) = remote.handle_probe_reply(now) else { return false };
+                let Some(remote) = links.schedule_next_poll(key, at) else { return false };
+                (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
+                remote.push_probe();
+            }
+        }
+        true
+    }
+
+    /// Executes the requests that this node must run itself: requests for slots that it now owns, and its part of split
+    /// commands.
+    fn run_requests_locally(&mut self, key: RemoteBatchKey, local_indexes: &[usize], now: Instant) {
+        let Some(mut remote) = self.worker.links.check_out_batch(key) else { return };
+        // If the process was frozen while the requests waited, other nodes may have taken over its slots. Run nothing
+        // until the node has checked that it still owns them.
+        let may_run = local_indexes.is_empty() || self.node.cluster.guard.may_run_requests(clock::boot_ms());
+        let mut rest = if may_run { local_indexes } else { &[] };
+        self.worker.runner.tools.scratch.clear();
+        while let Some((first, others)) = rest.split_first() {
+            let mut last = *first;
+            let run_len = 1 + others
+                .iter()
+                .take_while(|index| can_share_batch(&remote, std::mem::replace(&mut last, **index), **index))
+                .count();
+            let (run, behind) = rest.split_at(run_len);
+            self.run_local_batch(&mut remote, run, now);
+            rest = behind;
+        }
+        let is_waiting = |index: &usize| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting);
+        let is_refused = remote.schedule.pause.is_none() && local_indexes.iter().any(is_waiting);
+        self.worker.links.check_in_batch(key, remote);
+        if is_refused {
+            self.worker.links.back_off_batch(key, now);
+        }
+    }
+
+    /// Executes consecutive requests of `remote` on this node, as one batch, and stores their replies.
+    fn run_local_batch(&mut self, remote: &mut RemoteBatch, indexes: &[usize], now: Instant) {
+        let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
+        let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
+        let range = first.request.start..last.request.end;
+        let (request_options, first_target) = (first.request_options, first.target);
+        let worker = &mut *self.worker;
+        let mut served = ForwardedGroupState {
+            ends: std::mem::take(&mut worker.ends),
+            first: WriteId { origin: worker.links.origin(), number: first.number },
+            is_unit: request_options.is_unit,
+            is_retry: first.may_have_run,
+            reads_replica: false,
+            reader: ReadingClient {
+                id: self.session.client.id,
+                patience: request_options.patience,
+                waited_ms: remote.load_waited_ms(now),
+            },
+            age_ms: remote.age_ms(now),
+            full_at: usize::MAX,
+        };
+        // Use a separate session, because the client's own may already have another database or an open transaction.
+        let mut session = Session::new(self.session.client.clone(), Caller::Node);
+        // Pass on the user, for the ACL checks of commands that scripts call. The requests themselves are already
+        // checked.
+        session.login.user.clone_from(&self.session.login.user);
+        session.adopt_request_options(&request_options, worker.links.origin());
+        session.remote.preface = remote.preface(Target::Here).map(Arc::new);
+        session.modes.reads_replicas = self.session.modes.reads_replicas;
+        session.pushes.tracking = self.session.pushes.tracking.take();
+        let watch = self.session.watch.take_if(|_| request_options.is_watched);
+        let is_unwatched = request_options.is_watched && watch.is_none();
+        // If the client's WATCH was held by another node, this node may have missed changes of the watched keys. So use
+        // a watch that aborts EXEC. That does not affect the retry of a transaction that has already run: it gets its
+        // stored reply.
+        session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
+        session.update_is_plain();
+        let mut parser = RequestParser::new(RequestLimits::for_accepted_requests());
+        let mut replies = std::mem::take(&mut remote.replies);
+        let mut from = replies.len();
+        let requests = remote.requests.get(range).unwrap_or_default();
+        worker.runner.tools.scratch.unacked.clear();
+        worker.runner.tools.scratch.written.clear();
+        let mode = BatchMode::Serve(&mut served);
+        let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
+        let end = worker.runner.run(self.node, &mut session, input, &mut replies, mode);
+        self.session.pushes.tracking = session.pushes.tracking.take();
+        if request_options.is_unit && first_target == Target::Here {
+            // The transaction's keyless commands may have changed connection modes. Copy these to the client's session.
+            (self.session.modes.no_touch, self.session.modes.reads_replicas) =
+                (session.modes.no_touch, session.modes.reads_replicas);
+            self.session.modes.closes |= session.modes.closes;
+        }
+        if request_options.is_watched && !is_unwatched {
+            // Give the WATCH back to the client's session. It is still set if the transaction has not run yet.
+            self.session.watch = session.watch.take();
+        } else if matches!(remote.kind, Kind::Plain(PlainBatchState { begins_watch: true, .. }))
+            && remote.items.len() == 1
+            && let Some(watch) = session.watch.take()
+        {
+            adopt_local_watch(self.session, watch);
+        }
+        if let BatchEnd::Blocked(mut blocked) = end {
+            blocked.is_silent = remote.items[indexes[0]].is_silent;
+            // The command is blocked on this node now, and waits like a local one. It was the only remote request.
+            self.blocked_locally = Some(blocked);
+            served.ends.push((Status::Done, replies.len()));
+        }
+        remote.written.append(&mut worker.runner.tools.scratch.written);
+        for mut write in worker.runner.tools.scratch.unacked.drain(..) {
+            let nth = if request_options.is_unit { 0 } else { write.nth.unwrap_or(0) };
+            write.nth = indexes.get(nth).copied();
+            remote.unacked.push(write);
+        }
+        for (index, (status, end)) in indexes.iter().zip(&served.ends) {
+            match status {
+                Status::Done => remote.set_request_state(*index, State::Done { from, len: end - from }),
+                Status::Leased => {
+                    remote.set_request_state(*index, State::Done { from, len: end - from });
+                    remote.end_read_wait();
+                }
+                Status::Pending => remote.requeue_pending_request(*index, now),
+                Status::Unknown => remote.set_request_state(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
+                Status::TooFewReplicas => remote.set_lacks_replicas(*index, true),
+                Status::NotMine | Status::Moved => remote.set_lacks_replicas(*index, false),
+                // `Later` leaves the request waiting. `Unconfirmed` and `Lost` cannot occur here: they arise only after
+                // a wait for replicas.
+                Status::Later | Status::Unconfirmed | Status::Lost => {}
+            }
+            from = *end;
+        }
+        remote.replies = replies;
+        served.ends.clear();
+        worker.ends = served.ends;
+    }
+}
+
+/// Whether the requests at the indexes `before` and `after` can run in one call of `run_local_batch`.
+fn can_share_batch(remote: &RemoteBatch, before: usize, after: usize) -> bool {
+    let (Some(before), Some(after)) = (remote.items.get(before), remote.items.get(after)) else { return false };
+    before.request.end == after.request.start
+        && before.request_options == after.request_options
+        && before.number + 1 == after.number
+        && !before.request_options.is_unit
+        && !before.may_have_run
+        && !after.may_have_run
+}
+
+/// The error for a request that was not executed before its deadline.
+fn timeout_failure(cluster: &Cluster, item: &RemoteRequest) -> ForwardFailure {
+    match item.target {
+        // Report `BetweenOwners` only if a failover is possible. Under `partition-policy majority` without a quorum it
+        // is not, so the slot counts as unreachable.
+        Target::Owner if cluster.may_write() && !matches!(cluster.routing.route(item.slot), Route::Peer(_)) => {
+            ForwardFailure::BetweenOwners
+        }
+        _ => ForwardFailure::Unreachable,
+    }
+}
+
+impl RemoteRequestCollector for RemoteBatch {
+    fn has_requests(&self) -> bool {
+        !self.is_empty()
+    }
+
+    /// Adds a request to the batch. A request that needs a batch of its own waits until the earlier requests have their
+    /// replies.
+    fn add_request(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        session: &mut Session,
+        planned: &PreparedCommand<'_>,
+        RemoteRoute { place, reads_replica, lacks_replicas }: RemoteRoute,
+        raw: Option<&[u8]>,
+        at: usize,
+    ) -> Option<BatchEnd> {
+        let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
+        let asks_repeatedly =
+            matches!(place, ExecutionTarget::Everywhere(Merge::Replicas) | ExecutionTarget::FirstReady);
+        let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
+        let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
+        let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
+        // If this node holds the client's WATCH, the transaction must be the last request of the batch. The transaction
+        // does not run at once, and still needs `session.watch` when it runs. So no later command may run before it.
+        let keeps_watch = matches!(place, ExecutionTarget::Unit(_)) && session.watch.is_some();
+        let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
+        let is_last = is_blocking
+            || keeps_watch
+            || selects.is_some()
+            || matches!(
+                place,
+                ExecutionTarget::Everywhere(_)
+                    | ExecutionTarget::AllSlots(_)
+                    | ExecutionTarget::Units
+                    | ExecutionTarget::FirstReady
+            );
+        // A request for one of this node's own slots normally runs at once. It gets here only if it must not overtake
+        // an earlier command that was split over slots. Leave it to the next batch, which runs it as an ordinary local
+        // request.
+        let is_local = matches!(place, ExecutionTarget::Owner(slot) | ExecutionTarget::Unit(slot)
+            if !self.gathers.is_empty() && executor.node.cluster.routing.is_mine(slot));
+        // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
+        // blocking.
+        if (is_last || is_local) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
+            return Some(BatchEnd::Before(DelayReason::Replies));
+        }
+        // Send the user only if the owner must check ACLs itself: for the commands of scripts, and the keys that SORT's
+        // patterns name. A transaction may contain both.
+        let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
+            || matches!(place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
+        let user = if runs_more { session.user_id() } else { 0 };
+        // Client-side caching: normally this node records which keys a client reads. In three cases the owner must
+        // report them. Only the owner knows a script's keys. A blocking command reads at an unknown time. And with
+        // NOLOOP, suppose the client pipelines `SET k` and `GET k`. This node records the GET before sending it. The
+        // SET's invalidation then removes that record, but NOLOOP hides the invalidation from the client. So the client
+        // would cache `k`, and get no invalidation for later changes.
+        let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
+            let is_tracked = state.records_reads() && (runs_more || is_blocking || state.tracker.options.noloop);
+            state.caching = false;
+            is_tracked
+        });
+        if is_tracked && runs_more {
+            executor.node.hub.tracking.expect_remote_read_reports();
+        }
+        let new_request = NewRequest {
+            slot: NO_SLOT,
+            target: Target::Owner,
+            request_options: RequestOptions {
+                user,
+                is_tracked,
+                ..request_options_for(session, is_blocking || is_watch || is_tracked)
+            },
+            is_write: flags.contains(Flags::WRITE),
+            is_blocking,
+            is_silent: take_reply_suppression(session),
+            lacks_replicas,
+            at,
+        };
+        let new_request = match spec {
+            Some(spec) if executor.ks.is_shielding() => with_shield_reader(executor, spec, planned, new_request, self),
+            _ => new_request,
+        };
+        self.may_enter_slow_log |= spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));
+        let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
+        match place {
+            ExecutionTarget::Here => {}
+            ExecutionTarget::Owner(slot) => {
+                let mut new_request = NewRequest { slot, ..new_request };
+                // Tell the owner if this WATCH adds to an earlier one. If the owner does not have the earlier WATCH, it
+                // may have missed changes, and EXEC must abort.
+                new_request.request_options.is_watched =
+                    is_watch && (session.watch.is_some() || session.remote.watched != Slots::None);
+                let new_request =
+                    if reads_replica { target_replica_if_possible(executor, new_request, self) } else { new_request };
+                if is_blocking {
+                    self.kind =
+                        Kind::Blocking(Blocking::new(timeout(), session.previous_queue_position(), clock::instant()));
+                }
+                executor.scratch.refused.insert(slot);
+                if is_watch {
+                    if let Kind::Plain(plain) = &mut self.kind {
+                        plain.begins_watch = session.remote.watched == Slots::None;
+                    }
+                    session.remote.watched.add(slot);
+                }
+                match raw {
+                    Some(raw) => self.push(new_request, None, |requests| requests.extend_from_slice(raw)),
+                    None => self.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
+                }
+                if let Some(item) = self.items.last_mut().filter(|item| item.target == Target::Owner) {
+                    let may_merge = spec
+                        .is_some_and(|spec| may_merge(executor.settings, spec, &planned.args, &item.request_options));
+                    item.mergeable_as = planned.index.filter(|_| may_merge);
+                }
+            }
+            ExecutionTarget::Unit(slot) => {
+                if is_last {
+                    self.kind = Kind::Transaction(Transaction { units: None, selects, keeps_watch });
+                }
+                push_single_slot_transaction(executor, session, NewRequest { slot, ..new_request }, self);
+                if keeps_watch { discard_queue(session) } else { end(session, executor.ks) }
+            }
+            ExecutionTarget::Units => push_cross_slot_transaction(executor, session, new_request, self),
+            ExecutionTarget::FirstReady => {
+                let waiting = CrossSlotBlockingPop::new(executor.ks.database(), &planned.args, timeout(), new_request);
+                self.kind = Kind::FirstReady(Box::new(waiting));
+                self.push_probe();
+            }
+            ExecutionTarget::Split(split) => {
+                push_split_command(executor, &planned.args, split, reads_replica, new_request, self);
+            }
+            ExecutionTarget::Everywhere(Merge::Replicas) => {
+                self.kind = WaitCommandState::from_args(&planned.args, new_request, clock::instant())
+                    .map(Kind::Wait)
+                    .unwrap_or_default();
+                push_wait_poll(&executor.node.cluster.routing, session, new_request, self);
+            }
+            ExecutionTarget::AllSlots(merge) => {
+                if merge == Merge::Flushed {
+                    session.remote.written.get_or_insert_default().record_write_to_all_slots();
+                }
+                self.push(new_request, Some(0), |requests| write_request(planned.args.from(0), requests));
+                self.gathers.push(SplitCommand {
+                    merge,
+                    parts: 1,
+                    places: Vec::new(),
+                    is_resp3: new_request.request_options.is_resp3,
+                });
+                self.start_all_slots_fanout(&executor.node.cluster.routing);
+            }
+            ExecutionTarget::Everywhere(merge) => {
+                self.kind = Kind::Everywhere;
+                let group = spec.map_or(Group::Server, |spec| spec.group);
+                push_for_all_nodes(&executor.node.cluster.routing, &planned.args, (group, merge), new_request, self);
+            }
+        }
+        is_last.then_some(BatchEnd::Flush)
+    }
+}
+
+/// Whether a read may share one reply with identical queued reads: see `links/merging.rs`.
+fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, request_options: &RequestOptions) -> bool {
+    spec.can_share_reply()
+        && request_options.client == 0
+        && request_options.user == 0
+        && (request_options.reader == 0 || settings.shield.protecting_rule(args.get(1)).is_none())
+}
+
+/// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.
+fn with_shield_reader(
+    executor: &Executor<'_, '_>,
+    spec: &CommandSpec,
+    planned: &PreparedCommand<'_>,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) -> NewRequest {
+    if !spec.flags.contains(Flags::SHIELDED) || new_request.request_options.client != 0 {
+        return new_request;
+    }
+    let reader = executor.ks.command_context().reader;
+    let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
+    let patience = match reader.patience {
+        LoadWaitMode::None => LoadWaitMode::None,
+        _ if !keys.any(|key| executor.settings.shield.protecting_rule(key).is_some()) => LoadWaitMode::None,
+        // Let the read block at the owner only if it is alone in its batch. Otherwise this node polls by retrying it.
+        LoadWaitMode::Blocks if new_request.at == 0 && remote.is_empty() => LoadWaitMode::Blocks,
+        _ => LoadWaitMode::Retries,
+    };
+    if patience != LoadWaitMode::None
+        && let Kind::Plain(plain) = &mut remote.kind
+    {
+        plain.reads = Some(WaitingReads { waited_before_ms: reader.waited_ms, has_waited: false, is_over: false });
+    }
+    NewRequest {
+        request_options: RequestOptions { reader: reader.id, patience, ..new_request.request_options },
+        ..new_request
+    }
+}
+
+/// Addresses a read to a replica, if there is one. If the batch already has a request for the same slot, the read goes
+/// to the same node, so that it sees that request's effects.
+fn target_replica_if_possible(
+    executor: &Executor<'_, '_>,
+    new_request: NewRequest,
+    remote: &RemoteBatch,
+) -> NewRequest {
+    let target = match executor.scratch.refused.contains(new_request.slot) {
+        true => remote.items.iter().rfind(|item| item.slot == new_request.slot).map(|item| item.target),
+        false => executor.node.cluster.read_routes.peer(new_request.slot).map(Target::Replica),
+    };
+    match target {
+        Some(target @ Target::Replica(_)) => NewRequest {
+            target,
+            request_options: RequestOptions { reads_replica: true, ..new_request.request_options },
+            ..new_request
+        },
+        _ => new_request,
+    }
+}
+
+/// Adds the open transaction as one request.
+fn push_single_slot_transaction(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let Some(queued) = session.transaction.take() else { return };
+    executor.scratch.refused.insert(new_request.slot);
+    let request_options = RequestOptions {
+        is_unit: true,
+        is_watched: session.watch.is_some() || session.remote.watched != Slots::None,
+        client: if session.remote.watched == Slots::None {
+            new_request.request_options.client
+        } else {
+            session.client.id
+        },
+        ..new_request.request_options
+    };
+    let new_request =
+        NewRequest { request_options, is_write: queued.has_command_with_any_flag(Flags::WRITE), ..new_request };
+    remote.push(new_request, None, |requests| {
+        write_request([&b"MULTI"[..]].into_iter(), requests);
+        queued.specs().for_each(|(spec, args)| encode_queued_command(session, spec, &args, requests));
+        write_request([&b"EXEC"[..]].into_iter(), requests);
+    });
+}
+
+/// Adds the open transaction as one request per slot.
+fn push_cross_slot_transaction(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let Some(queued) = session.transaction.take() else { return };
+    let watched = match session.watched_slots(&executor.node.store) {
+        Slots::One(slot) if session.remote.watched == Slots::None => Some((slot, 0)),
+        Slots::One(slot) => Some((slot, session.client.id)),
+        Slots::None | Slots::Many => None,
+    };
+    let mut units = CrossSlotTransaction::new(new_request, watched);
+    units.group_commands_by_slot(executor.ks.database(), queued.specs(), |spec, args, requests| {
+        encode_queued_command(session, spec, args, requests)
+    });
+    units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
+    units.start_stage(remote);
+    // If the WATCH is held on this node, keep it: the request for the watched slot has yet to check it.
+    let keeps_watch = session.watch.is_some();
+    remote.kind =
+        Kind::Transaction(Transaction { units: Some(Box::new(units)), selects: queued.selected_db(), keeps_watch });
+    if keeps_watch { discard_queue(session) } else { end(session, executor.ks) }
+}
+
+/// Encodes a queued command for the node that runs its transaction.
+fn encode_queued_command(session: &Session, spec: &CommandSpec, args: &Args<'_>, requests: &mut Vec<u8>) {
+    if spec.waits_for_replicas() && generic::wait::validate_args(args).is_ok() {
+        // Send the connection's written slots with WAIT, because the other node does not know them.
+        let written = encode_slot_positions(session.remote.written.iter().flat_map(|written| written.iter()));
+        return write_request([args.get(0), args.get(1), written.as_bytes()].into_iter(), requests);
+    }
+    write_request(args.from(0), requests);
+}
+
+/// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests. If that
+/// includes the client's id, also records that other nodes hold state for the client.
+fn request_options_for(session: &mut Session, needs_client: bool) -> RequestOptions {
+    let mut request_options = RequestOptions {
+        db: session.db as u8,
+        is_resp3: session.resp == RespVersion::V3,
+        no_touch: session.modes.no_touch,
+        ..RequestOptions::default()
+    };
+    // With CLIENT TRACKING NOLOOP, send the client's id, so that its own writes cause no invalidations for it.
+    request_options.is_noloop = session.pushes.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
+    if needs_client || request_options.is_noloop {
+        request_options.client = session.client.id;
+        session.remote.is_held = true;
+    }
+    request_options
+}
+
+/// Splits a multi-key command into one request per slot, each with that slot's keys.
+fn push_split_command(
+    executor: &mut Executor<'_, '_>,
+    args: &Args<'_>,
+    split: Split,
+    reads_replica: bool,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let keys = keys_by_slot(executor.ks.database(), args, split);
+    let gather = remote.gathers.len() as u16;
+    let mut parts = 0;
+    for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
+        let Some((slot, _)) = of_slot.first() else { continue };
+        let new_request = NewRequest { slot: *slot, ..new_request };
+        let new_request =
+            if reads_replica { target_replica_if_possible(executor, new_request, remote) } else { new_request };
+        remote.push(new_request, Some(gather), |requests| write_subrequest_for_slot(args, split, of_slot, requests));
+        parts += 1;
+    }
+    mark_slots_refused(&mut executor.scratch.refused, &keys);
+    let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
+    remote.gathers.push(SplitCommand {
+        merge: split.merge,
+        parts,
+        places,
+        is_resp3: new_request.request_options.is_resp3,
+    });
+}
+
+/// Adds a copy of the request for this node, and for each peer that owns slots. Pub/sub and scripting commands go to
+/// all live peers.
+fn push_for_all_nodes(
+    routing: &Routing,
+    args: &Args<'_>,
+    (group, merge): (Group, Merge),
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let (owners, peers) = (slot_owning_peers(routing), routing.peers());
+    let live = (0..).map(PeerIndex).zip(&*peers).filter(|(_, peer)| !peer.is_dead).map(|(at, _)| at);
+    // Include nodes without slots: they may have subscribers, and need all scripts before they get a slot. Ignore their
+    // replies to scripting commands: such a node may not have received the cluster's scripts (the catalog) yet.
+    let others = live.filter(|at| matches!(group, Group::PubSub | Group::Scripting) && !owners.contains(at));
+    let targets = std::iter::once((Target::Here, new_request.is_silent))
+        .chain(owners.iter().map(|at| (Target::Node(*at), false)))
+        .chain(others.map(|at| (Target::Node(at), group == Group::Scripting)));
+    let gather = remote.gathers.len() as u16;
+    let mut parts = 0;
+    for (target, is_silent) in targets {
+        remote.push(NewRequest { target, is_silent, ..new_request }, Some(gather), |requests| match target {
+            // Only the keyspace section of the other nodes' INFO is needed.
+            Target::Node(_) if merge == Merge::Keyspace => {
+                write_request([&b"INFO"[..], b"keyspace"].into_iter(), requests);
+            }
+            _ => write_request(args.from(0), requests),
+        });
+        parts += 1;
+    }
+    remote.gathers.push(SplitCommand {
+        merge,
+        parts,
+        places: Vec::new(),
+        is_resp3: new_request.request_options.is_resp3,
+    });
+}
+
+/// Adds the requests for one poll of WAIT. They go to the owners of the slots that the connection has written to, and
+/// ask how many replicas have all of these writes.
+pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: NewRequest, remote: &mut RemoteBatch) {
+    type SlotPositions = Vec<(u16, Option<SlotPosition>)>;
+    let mut asked: Vec<(Target, SlotPositions)> = vec![(Target::Here, Vec::new())];
+    for (slot, at) in session.remote.written.iter().flat_map(|written| written.iter()) {
+        let target = match routing.route(slot) {
+            Route::Peer(peer) => Target::Node(peer),
+            // If the slot has no owner, this node replies that no replica has the writes.
+            Route::Mine | Route::Parked | Route::Down => Target::Here,
+        };
+        match asked.iter_mut().find(|(of, _)| *of == target) {
+            Some((_, slots)) => slots.push((slot, at)),
+            None => asked.push((target, vec![(slot, at)])),
+        }
+    }
+    let gather = remote.gathers.len() as u16;
+    let parts = asked.len();
+    for (target, slots) in asked {
+        let slots = encode_slot_positions(slots.into_iter());
+        remote.push(NewRequest { target, ..new_request }, Some(gather), |requests| {
+            write_request([&b"WAIT"[..], b"0", slots.as_bytes()].into_iter(), requests);
+        });
+    }
+    remote.gathers.push(SplitCommand {
+        merge: Merge::Replicas,
+        parts,
+        places: Vec::new(),
+        is_resp3: new_request.request_options.is_resp3,
+    });
+}
+
+/// The peers that own slots.
+fn slot_owning_peers(routing: &Routing) -> Vec<PeerIndex> {
+    let mut owners = Vec::new();
+    for slot in 0..rondache_protocol::slot::SLOTS {
+        if let Route::Peer(peer) = routing.route(slot)
+            && owners.last() != Some(&peer)
+            && !owners.contains(&peer)
+        {
+            owners.push(peer);
+        }
+    }
+    owners
+}
+
+/// Moves a WATCH from the temporary session of `run_local_batch` into the client's session. This is needed if a WATCH
+/// waited for its slot's owner and then ran on this node. Otherwise EXEC would find no WATCH, and abort.
+fn adopt_local_watch(session: &mut Session, watch: Watch) {
+    // Adopt the WATCH only if no later command of the batch has ended it, and the client has no local one.
+    if session.remote.watched != Slots::None && session.watch.is_none() {
+        (session.watch, session.remote.watched) = (Some(watch), Slots::None);
+    }
+}
