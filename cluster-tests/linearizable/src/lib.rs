@@ -4,6 +4,10 @@
 //! The search is "just in time" (Lowe, "Testing for linearizability", 2017): an operation only has to take effect when
 //! it returns. So at any time the search stores just the possible states. Each is a value, with those open operations
 //! that have already taken effect.
+//!
+//! porcupine-rs 0.3 is not used here, because its time grows with the square of a history's length: 30,000 operations
+//! took 0.5 s instead of 0.03 s, and 100,000 took 5 s instead of 0.1 s. It was faster only for valid histories with
+//! several writes that got no reply, where the time of this search grows exponentially.
 
 use std::{
     collections::{BTreeMap, HashSet},
