@@ -16,8 +16,6 @@ jobs:
     container: { image: "rust:1.95-bookworm", options: --privileged --init }
     steps:
       - uses: actions/checkout@v4
-        # `upgrade` builds the last release.
-        with: { fetch-depth: 0 }
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/nightly ${{ matrix.part }}
       - if: failure() && matrix.part == 'fuzz'

@@ -100,38 +100,6 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
     assert_no_errors_or_lost_keys(&cluster, &seen).await;
 }
 
-/// Here `TEST_NODE_BINARY` is the program of the last release, and `TEST_NEXT_BINARY` is this one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored last-release"]
-async fn last_release_upgrades_to_this_one_and_back() {
-    let (old, new) = (binary(), PathBuf::from(std::env::var_os("TEST_NEXT_BINARY").expect("TEST_NEXT_BINARY is set")));
-    let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), ClientResults::default());
-    load::fill(cluster.nodes[0].addr(), "old", KEYS, 64).await.expect("the nodes serve");
-    for line in
-        ["HSET h a 1 b two", "RPUSH l 1 two", "SADD s 1 two", "ZADD z 1 a 2.5 b", "CONFIG SET request-deadline 7000"]
-    {
-        call::<()>(&mut cluster.nodes[0].connect(), line);
-    }
-    let reads = ["HGETALL h", "LRANGE l 0 -1", "SMEMBERS s", "ZRANGE z 0 -1 WITHSCORES"];
-    let content = |node: &NodeProcess| reads.map(|line| call::<Vec<String>>(&mut node.connect(), line));
-    let before = content(&cluster.nodes[0]);
-    for program in [&new, &old, &new] {
-        rolling_restart(&mut cluster, &mut seen, program).await;
-        assert_eq!(content(&cluster.nodes[0]), before);
-        let [_, deadline]: [String; 2] = call(&mut cluster.nodes[0].connect(), "CONFIG GET request-deadline");
-        assert!(["7000", "7s"].contains(&deadline.as_str()), "{deadline}");
-    }
-    let raise = |cluster: &mut ClusterProcess| {
-        assert_eq!(cluster.nodes[0].status()["cluster_version"], 1);
-        call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET upgrade-delay 1s");
-        for node in &mut cluster.nodes {
-            node.wait_until("the version has risen", |node| node.status()["cluster_version"] == 2);
-        }
-    };
-    change_node_under_load(&mut cluster, &mut seen, 0, raise).await;
-    assert_no_errors_or_lost_keys(&cluster, &seen).await;
-}
-
 async fn assert_no_errors_or_lost_keys(cluster: &ClusterProcess, seen: &ClientResults) {
     let addr = cluster.nodes[0].addr();
     assert!(seen.error_count() == 0 && seen.wrong.is_empty(), "{seen}");

@@ -9,7 +9,7 @@ x-confined: &confined
 x-image: &image
   image: rondache:0.2.0
   pull_policy: never
-  # Volumes of version 0.1 belong to this user. The group may write to new ones.
+  # Existing volumes belong to this user. The group may write to new ones.
   user: "10001:0"
 
 services:

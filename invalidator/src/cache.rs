@@ -68,10 +68,7 @@ impl<'a> Cache<'a> {
             let commands =
                 Vec::from_iter(keys.iter().map(|key| Cmd::new("RELEASE").arg(key).arg("ALL").returning::<i64>()));
             let began = Instant::now();
-            if self.client.pipeline(commands).await?.contains(&0) {
-                // Fall back to DEL: an owner of version 0.1 does not support `RELEASE … ALL`.
-                self.client.del(keys).await?;
-            }
+            self.client.pipeline(commands).await?;
             if began.elapsed() < REPLICA_ACK_TIME_MAX {
                 metrics::DELETIONS.add(keys.len() as u64);
                 return Ok(());

@@ -182,8 +182,7 @@ async fn reload_config_on_signal(mut signal: Signal, node: Arc<Node>, mut config
 fn check_settings(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     start::enter_dir(&settings)?;
     start::load_and_validate_settings(&mut settings)?;
-    let mut warnings = settings.warnings.clone();
-    warnings.extend(settings.implausible_size_warnings().map(|what| format!("{what}; add a unit")));
+    let warnings = Vec::from_iter(settings.implausible_size_warnings().map(|what| format!("{what}; add a unit")));
     warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))?;
     let verdict = if warnings.is_empty() { "have no mistake" } else { "work, but see the warnings" };
     Ok(writeln!(io::stdout(), "The settings {verdict}. Ports and other nodes were not tried.")?)

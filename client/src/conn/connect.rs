@@ -69,13 +69,6 @@ async fn perform_handshake<S: Stream>(
             _ => id = id.or_else(|| cluster_id_in(&reply)),
         }
     }
-    if id.is_none() && !link.cluster_id.lock().is_empty() {
-        // Ask STATUS for the cluster id: a node of version 0.1 does not report it in HELLO.
-        stream.write_all(b"RONDACHE STATUS\r\n").await?;
-        let status = read_reply(&mut stream, &mut decoder, &mut rest).await?;
-        let status = String::from_utf8_lossy(status.as_bytes().unwrap_or_default());
-        id = status.split('"').skip_while(|word| *word != "cluster_id").nth(2).map(str::to_owned);
-    }
     let (id, mut pinned) = (id.unwrap_or_default(), link.cluster_id.lock());
     if !pinned.is_empty() && *pinned != id {
         return Err(LinkError::OtherCluster);

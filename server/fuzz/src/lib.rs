@@ -119,7 +119,7 @@ pub fn member(id: u128) -> MemberInfo {
         dir_id: None,
         zone: String::new(),
         is_leaving: false,
-        protocol: (1, 1),
+        protocol: (2, 2),
         release: [0; 3],
     }
 }

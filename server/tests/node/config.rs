@@ -57,16 +57,6 @@ fn own_durations_need_a_unit_and_those_of_redis_have_none() {
 }
 
 #[test]
-fn duration_without_a_unit_in_a_file_is_in_milliseconds_until_a_rewrite_adds_the_unit() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), "restore-max-age = \"7200000\"\n").unwrap();
-    let mut node = NodeProcess::start_standalone(&["--config", file.path().to_str().unwrap()]);
-    node.wait_until("warns", |node| node.log().contains(":1: restore-max-age: 7200000 has no unit, and is read as 2h"));
-    redis::cmd("CONFIG").arg("REWRITE").exec(&mut node.connect()).unwrap();
-    assert!(std::fs::read_to_string(file.path()).unwrap().starts_with("restore-max-age = \"2h\"\n"));
-}
-
-#[test]
 fn invalid_value_changes_no_setting() {
     let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();

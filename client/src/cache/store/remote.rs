@@ -102,7 +102,7 @@ impl RemoteStore {
         match self.client.query::<i64>(key_command("RELEASE", name, Purpose::Invalidation).arg("ALL")).await {
             Ok(1) => Ok(()),
             Err(error) if !matches!(error.code(), Some("ERR" | "NOPERM")) => Err(error),
-            // Fall back to DEL: Valkey, Redis and nodes of version 0.1 do not support `RELEASE … ALL`.
+            // Fall back to DEL: Valkey and Redis do not support `RELEASE … ALL`.
             _ => self.client.cmd(key_command("DEL", name, Purpose::Invalidation)).await.map(drop),
         }
     }

@@ -1,4 +1,4 @@
-//! PREFACE and TURN frames. Release 0.1 ignores both, so a sender must not depend on them.
+//! PREFACE and TURN frames.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

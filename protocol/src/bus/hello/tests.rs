@@ -14,7 +14,7 @@ fn local_node(id: u128, cluster: Option<u128>, secret: &str) -> LocalCredentials
     LocalCredentials {
         identity: Identity { generation: 1000, id: NodeId(id) },
         cluster: cluster.map(ClusterId),
-        versions: (1, 2),
+        versions: (2, 2),
         key: ClusterKey::new("shop", secret),
     }
 }
@@ -65,13 +65,14 @@ fn members_exchange_identity_and_purpose() {
     assert_eq!((at_dialer.purpose, at_accepter.purpose), (purpose, purpose));
 }
 
-/// The dialer's side is hard-coded as in cluster version 1, so this test must never change.
+/// The dialer's side is hard-coded as in release 0.2, which offers the versions 1 to 2. It must not change while
+/// this program speaks version 2.
 #[test]
-fn dialer_of_version_1_is_understood() {
+fn dialer_of_version_2_is_understood() {
     let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "s")).unwrap();
     let (opening, ephemeral) = parse_frame(&greeting).payload.split_at(12);
     assert_eq!((parse_frame(&greeting).kind, &opening[..8]), (1, &b"RONDACHE"[..]));
-    assert_eq!(opening[8..], [1, 0, 2, 0]);
+    assert_eq!(opening[8..], [2, 0, 2, 0]);
 
     let key = blake3::derive_key("rondache v1 bus handshake", b"\x04\0\0\0\0\0\0\0shops");
     let builder = Builder::new("Noise_NNpsk2_25519_AESGCM_SHA256".parse().unwrap());
@@ -82,7 +83,7 @@ fn dialer_of_version_1_is_understood() {
     let (peer, answer, records) =
         accepter.on_frame(parse_frame(&encode_handshake_frame(2, &sealed[..len]))).unwrap().admit().unwrap();
     let identity = Identity { generation: 7, id: NodeId(3) };
-    assert_eq!(peer, Peer { identity, cluster: Some(ClusterId(9)), version: 1, purpose: Purpose::Forward });
+    assert_eq!(peer, Peer { identity, cluster: Some(ClusterId(9)), version: 2, purpose: Purpose::Forward });
 
     let mut noise = noise.into_transport_mode().unwrap();
     noise.read_message(parse_frame(&answer).payload, &mut plain).unwrap();
@@ -128,20 +129,21 @@ fn connection_is_encrypted_if_there_is_a_secret() {
 
 #[test]
 fn highest_common_version_is_chosen() {
-    let (mut old, new) = (local_node(1, Some(9), "s"), local_node(2, Some(9), "s"));
-    old.versions = (0, 1);
-    let [(peer, _), _] =
-        run_handshake(old.clone(), new.clone(), Purpose::Control, None, no_tampering).expect("both speak 1");
-    assert_eq!(peer.version, 1);
-    old.versions = (0, 0);
-    assert_eq!(
-        expect_refusal(old.clone(), new.clone(), Purpose::Control),
-        Refusal::NoCommonVersion { dialer: (0, 0), accepter: (1, 2) }
-    );
-    assert_eq!(
-        expect_refusal(new, old, Purpose::Control),
-        Refusal::NoCommonVersion { dialer: (1, 2), accepter: (0, 0) }
-    );
+    let speaking = |id, versions| LocalCredentials { versions, ..local_node(id, Some(9), "s") };
+    for (dialer, accepter, common) in [((1, 2), (2, 2), 2), ((2, 2), (1, 2), 2), ((2, 4), (2, 3), 3)] {
+        let ends = run_handshake(speaking(1, dialer), speaking(2, accepter), Purpose::Control, None, no_tampering);
+        assert_eq!(ends.expect("a common version").map(|(peer, _)| peer.version), [common; 2]);
+    }
+}
+
+#[test]
+fn node_that_speaks_only_version_1_is_refused_as_too_old() {
+    let speaking = |id, versions| LocalCredentials { versions, ..local_node(id, Some(9), "s") };
+    for (dialer, accepter) in [((1, 1), VERSIONS), (VERSIONS, (1, 1))] {
+        let refusal = expect_refusal(speaking(1, dialer), speaking(2, accepter), Purpose::Ask);
+        assert_eq!(refusal, Refusal::NoCommonVersion { dialer, accepter });
+        assert!(refusal.to_string().contains("is too old"), "{refusal}");
+    }
 }
 
 #[test]

@@ -123,7 +123,7 @@ pub struct KeyRecord<'a> {
     /// When the key expires (Unix time in ms).
     pub deadline_ms: Option<u64>,
     /// The low 24 bits are the key's access time or frequency, for eviction. The next bits are the value's state in the
-    /// owner's shield. The two highest bits describe a collection's encoding; release 0.1 ignores these two.
+    /// owner's shield. The two highest bits describe a collection's encoding.
     pub access: u32,
     /// The key.
     pub key: &'a [u8],

@@ -59,17 +59,14 @@ pub struct MemberInfo {
     /// A human-readable name.
     pub name: String,
     /// Whether an operator has set the name. If so, and this member dies, a node with the same name replaces it.
-    #[serde(default)]
     pub is_name_configured: bool,
     /// A random number that the node keeps in its `dir`. If this member dies, a node with the same number replaces it.
-    #[serde(default)]
     pub dir_id: Option<u64>,
     /// The member's addresses.
     pub addrs: Addrs,
     /// The member's share of the slots in hundredths: 100 is weight 1, and a node with 0 owns nothing.
     pub weight: u32,
     /// The member's memory, by which the placement adjusts the weight.
-    #[serde(default)]
     pub capacity: MemberMemory,
     /// The member's zone (rack, data centre). Replicas are placed in other zones if possible. Empty: none.
     pub zone: String,
@@ -77,7 +74,7 @@ pub struct MemberInfo {
     pub is_leaving: bool,
     /// The oldest and the newest cluster version that the member speaks.
     pub protocol: (u16, u16),
-    /// The release that the member runs, such as 0.1.0.
+    /// The release that the member runs, such as 0.2.0.
     pub release: [u16; 3],
 }
 

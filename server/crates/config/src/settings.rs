@@ -253,8 +253,6 @@ pub struct Settings {
     pub process: ProcessSettings,
     /// Set if the node was started as `redis-server`, as `valkey-server`, or with a redis.conf.
     pub as_redis: Option<RedisCompat>,
-    /// Warnings about values in the configuration file that were accepted, but may be mistakes.
-    pub warnings: Vec<String>,
 }
 
 /// The settings of snapshots.
@@ -459,7 +457,6 @@ impl Default for Settings {
             },
             process: ProcessSettings::default(),
             as_redis: None,
-            warnings: Vec::new(),
         }
     }
 }

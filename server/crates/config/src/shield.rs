@@ -150,17 +150,6 @@ pub fn check_prefix_len(prefix: &[u8]) -> Result<(), String> {
     }
 }
 
-/// Checks that all members of a cluster with this version can read the rules.
-///
-/// # Errors
-/// A rule has a `LAG`, which a node of version 1 would read as a prefix.
-pub fn check_cluster_supports_rules(rules: &Rules, version: u16) -> Result<(), &'static str> {
-    match version == 1 && rules.has_lag() {
-        true => Err("LAG needs cluster version 2; see 'rondache status'"),
-        false => Ok(()),
-    }
-}
-
 /// Replaces the rules. A rule keeps its counters if its prefix existed before.
 ///
 /// # Errors

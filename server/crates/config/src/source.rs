@@ -173,16 +173,8 @@ impl Settings {
         // Apply the values in the order of the parameter table, so that `port` and `bind` modify the addresses from
         // `listen`, and `listen` does not overwrite them.
         given.sort_by_key(|given| parameters::all().position(|parameter| has_name_or_alias(parameter, &given.name)));
-        for RawSetting { name, mut value, origin } in given {
+        for RawSetting { name, value, origin } in given {
             let Some(parameter) = parameters::lookup(&name) else { return Err(ConfigError::Unknown { name, origin }) };
-            // In a file, read a duration without a unit as ms and warn, because CONFIG REWRITE of release 0.1 wrote
-            // them so.
-            if let (SettingSource::File { .. }, Some(duration)) = (&origin, parameter.add_missing_duration_unit(&value))
-            {
-                let at = ParameterInSource(&origin, &name);
-                self.warnings.push(format!("{at}: {value} has no unit, and is read as {duration}; add the unit"));
-                value = duration;
-            }
             if let Err(problem) = parameter.set(self, &value) {
                 let got = if parameter.is_secret { "(hidden)".to_owned() } else { value };
                 let expected = parameter.form.describe();

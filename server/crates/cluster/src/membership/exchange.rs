@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn digest_hashes_the_bytes_of_version_1() {
+    fn digest_hashes_the_bytes_of_version_2() {
         let bytes = [&1_u128.to_le_bytes()[..], &[5, 0, 0, 0, 0, 0, 0, 0], &[2, 0, 0, 0], &[7, 0, 0, 0], &[1]].concat();
         assert_eq!(digest([summary(5, 2, 7, true)].iter()), xxhash_rust::xxh3::xxh3_64(&bytes));
     }

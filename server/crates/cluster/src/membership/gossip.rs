@@ -352,7 +352,7 @@ mod tests {
         GossipCodec { directory: Directory::new(NodeId(0)) }
     }
 
-    /// The gossip id of `info(number, 1)`, in the encoding of cluster version 1.
+    /// The gossip id of `info(number, 1)`, in the encoding of cluster version 2.
     fn id_bytes(number: u8) -> Vec<u8> {
         [&[0; 15][..], &[number], &1_u64.to_be_bytes(), &[0; 4], &[4, 10, 0, 0, number], &16379_u16.to_be_bytes()]
             .concat()
@@ -361,7 +361,7 @@ mod tests {
     /// Foca defines the bytes after the header. This test fails if an upgraded foca cannot read those of earlier
     /// releases.
     #[test]
-    fn ping_of_version_1_is_acknowledged_and_its_news_is_passed_on() {
+    fn ping_of_version_2_is_acknowledged_and_its_news_is_passed_on() {
         let news = [id_bytes(3), vec![0, 5, 0]].concat();
         let ping = [id_bytes(2), vec![0, 0], id_bytes(1), vec![0, 7], vec![0, 1], news.clone()].concat();
         let ack = [id_bytes(1), vec![0, 0], id_bytes(2), vec![1, 7]].concat();
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_keep_the_numbers_of_version_1() {
+    fn messages_keep_the_numbers_of_version_2() {
         let names = "Ping Ack PingReq IndirectPing IndirectAck ForwardedAck Announce Feed Gossip Broadcast TurnUndead";
         for (kind, name) in (0..).zip(names.split(' ')) {
             let bytes = [id_bytes(2), vec![0, 0], id_bytes(1), vec![kind], id_bytes(3), vec![7]].concat();

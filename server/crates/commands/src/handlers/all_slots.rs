@@ -33,7 +33,7 @@ impl Ctx<'_, '_> {
 }
 
 /// Splits one node's reply into the slots that it covered and the rest: a read's ordinary reply, or the number of
-/// deleted keys. Returns `None` for an error, or for a read from a node of release 0.1.
+/// deleted keys. Returns `None` for an error.
 pub fn split_covered_slots_from_reply(part: &[u8], is_flush: bool) -> Option<(SlotMask, &[u8])> {
     let (string, reply) = part.starts_with(b"$").then(|| split_first_reply(part))??;
     let bytes = parse_reply_header(string)?.1.strip_suffix(b"\r\n")?;

@@ -55,7 +55,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     ignored_switch("crash-memcheck-enabled", "yes"),
     ignored_switch("disable-thp", "yes").startup_only(),
     ignored_switch("dynamic-hz", "yes"),
-    // The `hotkeys-*` parameters have no effect here, but stay cluster-wide: members on release 0.1 still use them.
+    // The `hotkeys-*` parameters have no effect here, but the catalog of cluster version 2 contains them.
     ignored_integer("hotkeys-sampling-percentage", 1, 100, "1").cluster_wide(),
     ignored_integer("hotkeys-top-k", 0, 1000, "0").cluster_wide(),
     ignored_integer("hotkeys-window-seconds", 1, 300, "1").cluster_wide(),

@@ -8,9 +8,6 @@ use crate::{
     secret_file::SecretFile,
 };
 
-/// The largest value that `replicas` accepts. A value above `REPLICAS_MAX` counts as `REPLICAS_MAX`. It is not refused,
-/// so that every configuration of release 0.1 still starts.
-const ACCEPTED_REPLICAS_MAX: i64 = 16;
 /// The shortest `suspicion-timeout`. If half of the timeout passes without a heartbeat, a node assumes that it was
 /// frozen, and holds back requests (`FreezeGuard`). So that half must exceed the heartbeat interval of 100 ms.
 const SUSPICION_MS_MIN: i64 = 300;
@@ -214,11 +211,11 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     .alias("availability-zone"),
     Parameter::number(
         "replicas",
-        ValueFormat::Integer { min: 0, max: ACCEPTED_REPLICAS_MAX },
+        ValueFormat::Integer { min: 0, max: REPLICAS_MAX as i64 },
         |s| s.cluster.replicas as i64,
-        |s, count| s.cluster.replicas = REPLICAS_MAX.min(count as usize),
+        |s, count| s.cluster.replicas = count as usize,
         "The number of replicas of every key, besides the owner. If this many nodes die at the same time, replicated \
-         keys are not lost. A value above 7 counts as 7.",
+         keys are not lost.",
     )
     .cluster_wide(),
     Parameter::number(

@@ -73,7 +73,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "The keys that are [never evicted](memory.md#kept-keys): `8-9 session:`. Numbers and ranges are databases. Any \
          other word is a prefix of keys, in every database. Kept keys still expire, and may fill half of `maxmemory`.",
     )
-    .cluster_wide().since_cluster_version(2),
+    .cluster_wide(),
     Parameter::number(
         "maxmemory-clients",
         ValueFormat::SizeOrPercent,

@@ -179,8 +179,7 @@ fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
 
 /// The key of the entry that lets nodes detect deletions whose tombstones are gone: see `apply_missed_deletions`. It
 /// holds the version of the newest discarded tombstone of `kind`. A message with this entry must contain all users and
-/// rules, because the receiver deletes every older item of that kind that the message lacks. Release 0.1 forwards the
-/// entry unchanged.
+/// rules, because the receiver deletes every older item of that kind that the message lacks.
 fn newest_dropped_tombstone_key(kind: Kind) -> ItemKey {
     (Kind::Configured, format!("dropped {kind:?}"))
 }
@@ -205,7 +204,7 @@ fn removed_password_key() -> ItemKey {
 }
 
 /// The key of the entry that lists the members which have missed a stop of the cluster, the latest first. Each is a word
-/// `ID-GENERATION:STOP`. Release 0.1 forwards the entry unchanged.
+/// `ID-GENERATION:STOP`.
 pub(super) fn missed_stop_key() -> ItemKey {
     (Kind::Configured, "missed stop".to_owned())
 }

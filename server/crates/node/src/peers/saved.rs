@@ -40,7 +40,6 @@ pub struct SavedCluster {
     /// The cluster's id and hash seed.
     pub facts: ClusterFacts,
     /// The id of this node's directory, by which the members recognise it after a restart: see [`MemberInfo::dir_id`].
-    #[serde(default)]
     pub dir_id: Option<u64>,
     /// The other members.
     pub members: Vec<SavedMember>,

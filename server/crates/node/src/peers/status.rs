@@ -85,10 +85,8 @@ pub struct ClusterStatus {
     /// What is wrong with the node that made this snapshot.
     pub problems: Vec<Problem>,
     /// For a single node: what its clients do that a cluster would refuse.
-    #[serde(default)]
     pub obstacles: Option<Vec<Problem>>,
     /// Observations that are problems for some applications only.
-    #[serde(default)]
     pub hints: Vec<Problem>,
 }
 

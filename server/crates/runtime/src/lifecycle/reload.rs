@@ -38,7 +38,6 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
         let (client, setting) = ("reload".to_owned(), parameter.name);
         node.records.audit.add(&Event::SettingChanged { user: "", client, setting, value: truncate_for_audit(&value) });
     }
-    after.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for parameter in fixed {
         tracing::warn!("'{}' has changed, but applies only after a restart", parameter.name);
     }

@@ -544,7 +544,6 @@ fn log_differences_from_redis(settings: &Settings) {
              (RONDACHE_REQUIREPASS), or --protected-mode no"
         );
     }
-    settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let in_vain = parameters::all().filter(|parameter| parameter.is_set_without_effect(settings)).map(|it| it.name);
     let unknown = settings.as_redis.iter().flat_map(|redis| &redis.ignored).map(String::as_str);
     logging::warn_of_ignored_settings(&Vec::from_iter(in_vain.chain(unknown)));

@@ -27,8 +27,7 @@ pub(crate) const KIND_RECORDS: u8 = frame::FIRST_POST_HANDSHAKE_KIND;
 /// The kind of frames with acknowledgements and refusals.
 pub(crate) const KIND_ACKS: u8 = frame::FIRST_POST_HANDSHAKE_KIND + 1;
 
-/// A flag on record frames: the replica may delay its acknowledgement by up to [`ACK_DELAY`]. It may also ignore the
-/// flag, as release 0.1 does.
+/// A flag on record frames: the replica may delay its acknowledgement by up to [`ACK_DELAY`].
 const MAY_DELAY_ACK: u8 = 1;
 const ACK_DELAY: Duration = Duration::from_millis(50);
 

@@ -20,7 +20,7 @@ const NO_SLOT: u16 = u16::MAX;
 
 /// An owner remembers recent writes to recognize retries, and tells a new replica how far back that memory reaches. For
 /// that it sends a marker: a `WriteId` with this reserved sender id, whose `number` is the age in ms of the newest
-/// forgotten write. The marker has no record type of its own, because nodes of version 0.1 reject unknown types.
+/// forgotten write.
 const FORGOTTEN_ORIGIN: u64 = u64::MAX;
 
 /// Whether the earlier attempt of a retried write was executed.

@@ -100,10 +100,6 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             .cluster
             .check_secret_change_from(&cluster)
             .map_err(|refusal| set_failed_error("cluster-secret", refusal))?;
-        if changes.iter().any(|(parameter, ..)| parameter.name == "shield-rules") {
-            rondache_config::shield::check_cluster_supports_rules(&settings.shield, cluster.version)
-                .map_err(|refusal| set_failed_error("shield-rules", refusal))?;
-        }
         // Refuse settings that would lock out the other members. Without a cluster secret, a node accepts members only
         // while clients have full access without a login. Setting a password ends that open access, so the error names
         // `requirepass`.

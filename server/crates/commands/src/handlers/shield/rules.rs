@@ -1,8 +1,6 @@
 //! SHIELD: manages the rules that protect keys, and reports their statistics.
 
-use rondache_config::shield::{
-    check_cluster_supports_rules, check_no_wildcard, check_prefix_len, formatted_options, rebuild_rules, set_option,
-};
+use rondache_config::shield::{check_no_wildcard, check_prefix_len, formatted_options, rebuild_rules, set_option};
 use rondache_node::peers::catalog::{Kind, SHIELD_RULES};
 use rondache_request::{
     args::Args,
@@ -82,7 +80,7 @@ fn update_rules(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>
         .settings
         .update(|settings| {
             settings.shield = rebuild_rules(change(&settings.shield), &settings.shield)?;
-            check_cluster_supports_rules(&settings.shield, settings.cluster.version).map_err(str::to_owned)
+            Ok(())
         })
         .map_err(|refusal: String| CommandError::err(refusal))?;
     ctx.node.cluster.catalog.record_and_broadcast(&[(Kind::Setting, SHIELD_RULES.to_owned())], &ctx.node.settings);

@@ -683,20 +683,6 @@ fn lag_costs_one_load_for_each_lease_and_only_for_changed_keys() {
 }
 
 #[test]
-fn lag_is_refused_while_old_nodes_may_be_members() {
-    let mut harness = node_with_shield_rule("");
-    let lowered = harness.node().settings.update(|settings| {
-        settings.cluster.version = 1;
-        Ok::<_, ()>(())
-    });
-    assert_eq!(lowered, Ok(()));
-    for line in ["SHIELD SET a: LAG 1s", "CONFIG SET shield-rules a:\tLAG\t1s"] {
-        assert!(harness.run(line).contains("needs cluster version 2"), "{line}");
-    }
-    assert_eq!(harness.run("SHIELD GET a:"), NIL);
-}
-
-#[test]
 fn doubtful_value_keeps_its_short_life_under_another_name() {
     for command in ["RENAME", "COPY"] {
         let mut harness = node_with_shield_rule("");

@@ -138,8 +138,6 @@ pub enum Question {
     Outdate(OutdatedKeys),
     /// The copy of a gossip datagram, for a node to which there is no control link. It gets no answer.
     Datagram(Vec<u8>),
-    /// Whether the receiver currently sees this node, in this generation, as alive. Only release 0.1 asks this.
-    IsAlive(Identity),
 }
 
 /// The answer to a [`Question`].
@@ -162,8 +160,8 @@ pub enum Answer {
     NoCluster,
     /// The joining node is not admitted, for this reason.
     Refused(String),
-    /// Whether the node is alive.
-    IsAlive(bool),
+    /// Never sent. Variants are encoded by position, and `Returning` must keep its number.
+    Reserved,
     /// The answering node is in no cluster now. It was in one before its restart, and may have that cluster's keys.
     Returning,
 }

@@ -81,7 +81,6 @@ pub struct ClusterFacts {
     /// The seed of the keys' hash. It is the same on all nodes, so that a SCAN cursor has the same meaning everywhere.
     pub hash_seed: u64,
     /// The databases that live in one slot each.
-    #[serde(default)]
     pub whole_databases: WholeDatabases,
 }
 

@@ -184,16 +184,14 @@ impl BusListener {
     async fn answer_question(&self, mut stream: BusStream, peer: Peer) {
         let answered = timeout(QUESTION_TIMEOUT, async {
             let mut reader = MessageReader::new(QUESTION_FRAME_KIND);
-            let answer = match reader.next(&mut stream).await.ok()??? {
-                Question::IsAlive(who) => Answer::IsAlive(self.view.borrow().is_alive(&who)),
-                question => match self.check_joiner(&question).await {
-                    Ok(()) => {
-                        let (sender, answer) = oneshot::channel();
-                        self.inbound.send(Inbound::Question(peer, question, sender)).await.ok()?;
-                        answer.await.ok()?
-                    }
-                    Err(reason) => Answer::Refused(reason),
-                },
+            let question: Question = reader.next(&mut stream).await.ok()???;
+            let answer = match self.check_joiner(&question).await {
+                Ok(()) => {
+                    let (sender, answer) = oneshot::channel();
+                    self.inbound.send(Inbound::Question(peer, question, sender)).await.ok()?;
+                    answer.await.ok()?
+                }
+                Err(reason) => Answer::Refused(reason),
             };
             stream.send(&to_frame(QUESTION_FRAME_KIND, &answer).ok()?).await.ok()
         });

@@ -154,31 +154,42 @@ async fn answer_to(target: &ListeningNode, bytes: &[u8]) -> Vec<u8> {
     answer.split_off(greeting_len)
 }
 
-async fn assert_serves(target: &ListeningNode) {
-    let (_, answer) = ask(target.addr, &credentials(2, "s"), Some(node(1)), &Question::IsAlive(node(2)))
-        .await
-        .expect("members are answered");
-    assert_eq!(answer, Answer::IsAlive(true));
+/// Asserts that a question of `asker` reaches `target`, and that the answer comes back.
+async fn assert_answers(target: &mut ListeningNode, asker: &Credentials) {
+    let question = Question::Introduce { is_seed: false };
+    let answering = async {
+        while let Some(inbound) = target.inbound.recv().await {
+            if let Inbound::Question(_, _, sender) = inbound {
+                sender.send(Answer::NoCluster).expect("the listener waits");
+            }
+        }
+    };
+    tokio::select! {
+        asked = ask(target.addr, asker, Some(node(1)), &question) => {
+            assert_eq!(asked.expect("it is answered").1, Answer::NoCluster);
+        }
+        () = answering => panic!("the listener has ended"),
+    }
 }
 
 #[tokio::test]
 async fn invalid_bytes_are_rejected_and_other_peers_are_served() {
-    let target = listening_node().await;
+    let mut target = listening_node().await;
     let refused = Refusal::NotRondache.to_frame();
     assert_eq!(answer_to(&target, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await, refused);
     assert_eq!(answer_to(&target, b"*1\r\n$4\r\nPING\r\n").await, refused);
     let mut long = (HELLO_LEN_MAX as u32 + 1).to_le_bytes().to_vec();
     long.resize(64, 0);
     assert_eq!(answer_to(&target, &long).await, refused);
-    assert_serves(&target).await;
+    assert_answers(&mut target, &credentials(2, "s")).await;
 }
 
 #[tokio::test]
 async fn wrong_secret_is_rejected() {
-    let target = listening_node().await;
+    let mut target = listening_node().await;
     let refused = dial_expecting_refusal(&target, &credentials(2, "wrong"), Purpose::Control).await;
     assert_eq!(refused, HelloError::Refused(Refusal::WrongSecret { mine: Some(FACTS.id) }));
-    assert_serves(&target).await;
+    assert_answers(&mut target, &credentials(2, "s")).await;
 }
 
 #[tokio::test]
@@ -196,14 +207,12 @@ async fn member_of_another_cluster_is_rejected() {
 
 #[tokio::test]
 async fn dead_or_unknown_nodes_may_ask_but_not_forward_or_replicate() {
-    let target = listening_node().await;
+    let mut target = listening_node().await;
     let refused = dial_expecting_refusal(&target, &credentials(3, "s"), Purpose::Forward).await;
     assert_eq!(refused, HelloError::Refused(Refusal::DeadIdentity));
     let refused = dial_expecting_refusal(&target, &credentials(4, "s"), Purpose::Forward).await;
     assert_eq!(refused, HelloError::Refused(Refusal::UnknownIdentity));
-    let question = Question::IsAlive(node(3));
-    let (_, answer) = ask(target.addr, &credentials(3, "s"), None, &question).await.expect("it is answered");
-    assert_eq!(answer, Answer::IsAlive(false));
+    assert_answers(&mut target, &credentials(3, "s")).await;
 }
 
 #[tokio::test]
@@ -216,12 +225,12 @@ async fn node_of_an_earlier_generation_is_rejected() {
 
 #[tokio::test]
 async fn silent_connections_are_closed_and_delay_no_others() {
-    let target = listening_node().await;
+    let mut target = listening_node().await;
     let mut silent = Vec::new();
     for _ in 0..50 {
         silent.push(TcpStream::connect(target.addr).await.expect("it listens"));
     }
-    assert_serves(&target).await;
+    assert_answers(&mut target, &credentials(2, "s")).await;
     let mut slow = silent.pop().expect("there are fifty");
     slow.write_all(&[1]).await.expect("it is still open");
     // Ignore a read error: a TCP reset also shows that the node has closed the connection.
@@ -230,12 +239,12 @@ async fn silent_connections_are_closed_and_delay_no_others() {
 
 #[tokio::test]
 async fn unfinished_handshakes_do_not_keep_members_out() {
-    let target = listening_node().await;
+    let mut target = listening_node().await;
     let mut silent = Vec::new();
     for _ in 0..HANDSHAKES_MAX + 50 {
         silent.push(TcpStream::connect(target.addr).await.expect("it listens"));
     }
-    assert_serves(&target).await;
+    assert_answers(&mut target, &credentials(2, "s")).await;
 }
 
 #[tokio::test]

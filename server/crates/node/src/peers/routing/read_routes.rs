@@ -133,7 +133,7 @@ mod tests {
                 dir_id: None,
                 zone: (*zone).to_owned(),
                 is_leaving: false,
-                protocol: (1, 1),
+                protocol: (2, 2),
                 release: [0; 3],
             };
             view.members.insert(NodeId(*id), Member { info, health: Health::Alive });

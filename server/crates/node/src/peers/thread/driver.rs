@@ -477,7 +477,6 @@ impl Driver {
                 Answer::Welcome { facts, datagram_key, members: self.membership.member_records() }
             }
             Question::Join(..) => Answer::NoCluster,
-            Question::IsAlive(who) => Answer::IsAlive(self.membership.view().is_alive(&who)),
             Question::Outdate(outdated) => {
                 return drop(self.ends.merges.try_send(ClusterMergeStep::Outdate(outdated, answer)));
             }

@@ -1,10 +1,10 @@
 //! Compares all message and file formats with the golden files in `server/crates/runtime/formats/`.
 //!
-//! The file of a cluster version lists the formats that this version has added. Its lines never change, and a new
+//! The oldest file lists all formats, and each later one those that its version has added. Lines never change, and a new
 //! message, effect or shared setting needs the file of a new version. `UPDATE_FORMATS=1` writes that file if it does
 //! not exist.
 //!
-//! The handshake, gossip's messages and the membership's digest have tests with `version_1` in their names, in their crates.
+//! The handshake, gossip's messages and the membership's digest have tests with `version_2` in their names, in their crates.
 
 mod examples;
 

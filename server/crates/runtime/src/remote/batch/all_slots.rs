@@ -65,8 +65,7 @@ impl RemoteBatch {
                         self.replies.extend(reply.bytes());
                     }
                 }
-                // The reply does not say which slots it covers: it is an error, or a read's reply from a node of
-                // release 0.1. Stop asking, because another round could list the same keys again.
+                // An error does not say which slots it covers. Stop asking.
                 None => is_last = true,
             }
             self.items.push(item);

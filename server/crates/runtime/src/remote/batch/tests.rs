@@ -69,15 +69,6 @@ fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
 }
 
 #[test]
-fn count_of_a_node_that_names_no_slots_is_taken_as_it_is() {
-    let ((mut remote, routing), mut out) = (dbsize_in_progress(), Vec::new());
-    resolve_with_reply(&mut remote, 1, b":3\r\n");
-    assert_eq!(remote.next_all_slots_round(&routing), None);
-    remote.assemble_replies(&mut out);
-    assert_eq!(out, b":10\r\n");
-}
-
-#[test]
 fn writes_without_enough_replicas_fail_and_later_reads_run() {
     let mut remote = RemoteBatch::default();
     let read = NewRequest { is_write: false, ..new_request(0) };

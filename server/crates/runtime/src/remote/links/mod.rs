@@ -773,16 +773,6 @@ fn assign_replies(
             // An earlier write of this frame to the same slot got `Status::Lost`: the slot moved before the replicas
             // confirmed it. That write is retried. Retry this request too, so that it still runs after the write.
             Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
-            // The transaction has not run: an owner of version 0.1 that stops before EXEC replies with its last `+OK`
-            // or `+QUEUED`. Retry it, unless the batch has later requests for the slot. The owner may have run them, so
-            // a retry would change the order.
-            Status::Done if item.request_options.is_unit && remote.replies.get(from) == Some(&b'+') => {
-                let slot = item.slot;
-                remote.set_request_state(index, State::Waiting);
-                if remote.items[index + 1..].iter().any(|later| later.slot == slot) {
-                    remote.fail_if_unsent(index, ForwardFailure::Unreachable);
-                }
-            }
             Status::Done | Status::Leased => {
                 answered.has_progress = true;
                 remote.set_request_state(index, State::Done { from, len });

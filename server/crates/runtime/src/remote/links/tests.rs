@@ -427,23 +427,3 @@ fn followers_wait_again_if_the_link_breaks() {
     links.on_link_lost(PEER, Instant::now());
     assert!(links.batch_mut(key).unwrap().has_unsent_requests());
 }
-
-#[test]
-fn transaction_that_stopped_before_exec_is_sent_again_unless_it_may_be_overtaken() {
-    for (next_slot, state) in [(2, State::Waiting), (1, State::Failed(ForwardFailure::Unreachable))] {
-        let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
-        let key = insert_write_batch(&mut links, &[1, next_slot]);
-        links.batch_mut(key).unwrap().items[0].request_options.is_unit = true;
-        links.dispatch(key, &routing, now, &mut Vec::new());
-        let mut payload = Vec::new();
-        let mut encoder = ReplyEncoder::begin(&mut payload, take_frame(&mut links).0, 2);
-        for _ in 0..2 {
-            payload.extend_from_slice(b"+OK\r\n");
-            encoder.end_reply(&mut payload, Status::Done);
-        }
-        encoder.finish(&mut payload, Status::Later);
-        links.on_reply_frame(PEER, &payload, now).unwrap();
-        assert_eq!(done_flags(&mut links, key), [false, true]);
-        assert_eq!(links.batch_mut(key).unwrap().items[0].state, state);
-    }
-}
