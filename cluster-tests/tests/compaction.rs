@@ -59,7 +59,6 @@ fn assert_all_values_intact(node: &NodeProcess, count: u32) {
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn node_holds_more_than_its_memory_also_after_a_restart_and_forgets_it_at_flushall() {
     let arguments = ["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"];
     let mut nodes = [NodeProcess::start_standalone(&arguments)];
@@ -81,7 +80,6 @@ fn node_holds_more_than_its_memory_also_after_a_restart_and_forgets_it_at_flusha
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn long_values_that_need_many_times_the_memory_are_imported_and_loaded() {
     let page = |key: u32| String::from_iter((0..180).map(|part| compressible_value(key + part % 20)));
     let source = NodeProcess::start_standalone(&[]);
@@ -100,7 +98,6 @@ fn long_values_that_need_many_times_the_memory_are_imported_and_loaded() {
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn compressed_keys_survive_a_join_and_a_death() {
     let mut cluster = ClusterProcess::start(2, &["--maxmemory", "40mb", "--write-acks", "1"]);
     fill_at_compression_pace(&mut cluster.nodes, 60_000);

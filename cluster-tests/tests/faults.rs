@@ -18,7 +18,6 @@ use rondache_test_kit::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn frozen_node_causes_no_error_and_loses_no_old_key() {
     let plan = death::Plan {
         end: death::FailureKind::Frozen,
@@ -34,7 +33,6 @@ async fn frozen_node_causes_no_error_and_loses_no_old_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn acknowledged_writes_survive_the_death_of_their_owner() {
     let plan = death::Plan { write_acks: 1, keys: 5_000, clients: 4, answers: 2_000, ..death::Plan::default() };
     let report = death::run(&plan).await.expect("the survivors serve");
@@ -44,7 +42,6 @@ async fn acknowledged_writes_survive_the_death_of_their_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn survivor_without_a_quorum_refuses_at_once_until_a_node_returns() {
     let report = survivor::run().await.expect("the survivor answers");
     for (command, reply) in &report.refused {
@@ -60,7 +57,6 @@ async fn survivor_without_a_quorum_refuses_at_once_until_a_node_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn blocked_clients_are_served_once_if_their_keys_owner_freezes_or_dies() {
     let reports = waiters::run(&[waiters::Change::Freeze, waiters::Change::Kill]).await.expect("the others serve");
     for report in reports {
@@ -70,7 +66,6 @@ async fn blocked_clients_are_served_once_if_their_keys_owner_freezes_or_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn node_with_an_endless_command_is_failed_over_and_returns() {
     let report = stall::run().await.expect("the others serve");
     assert!(report.reachable_after < Duration::from_secs(20), "{report}");
@@ -89,7 +84,6 @@ fn can_create_network_namespaces() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
     if !can_create_network_namespaces() {
         return;
@@ -102,7 +96,6 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn published_messages_soon_take_the_way_around_a_cut_link() {
     if !can_create_network_namespaces() {
         return;
@@ -126,7 +119,6 @@ fn published_messages_soon_take_the_way_around_a_cut_link() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn host_name_of_a_seed_is_resolved_again() {
     if !can_create_network_namespaces() {
         return;
@@ -137,7 +129,6 @@ async fn host_name_of_a_seed_is_resolved_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn node_that_returns_at_another_address_gets_its_share() {
     if !can_create_network_namespaces() {
         return;
@@ -168,7 +159,6 @@ const UNWRITABLE_LOG_SCRIPTS: [&str; 4] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn nodes_without_a_writable_log_serve_requests() {
     let mut nodes = Vec::new();
     for script in UNWRITABLE_LOG_SCRIPTS {

@@ -163,7 +163,6 @@ fn start_high_latency_node(seed: Option<&NodeProcess>, relays: Arc<Mutex<Relays>
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
     let mut first = start_high_latency_node(None, Arc::default());
     first.wait_ready();
@@ -179,7 +178,6 @@ fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn members_reconnect_with_handshakes_that_are_slow_but_within_the_suspicion_timeout() {
     let relays = Arc::new(Mutex::new(Relays::default()));
     let mut first = start_high_latency_node(None, relays.clone());

@@ -86,7 +86,6 @@ fn node_that_leaves_serves_while_new_clients_arrive() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn leave_waits_for_a_whole_database_that_moves_slowly() {
     let mut cluster = ClusterProcess::start(1, &["--rebalance-bandwidth", "1mb", "--replicas", "0"]);
     fill(&mut connect_to_whole_database(&cluster.nodes[0]), 450);
@@ -98,7 +97,6 @@ fn leave_waits_for_a_whole_database_that_moves_slowly() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn leave_that_gives_up_says_what_is_lost_and_fails() {
     let mut cluster = ClusterProcess::start(1, &["--maxmemory-policy", "noeviction", "--replicas", "0"]);
     fill(&mut connect_to_whole_database(&cluster.nodes[0]), 600);

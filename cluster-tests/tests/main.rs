@@ -22,7 +22,6 @@ mod reload;
 mod restarts;
 mod returning;
 mod saturation;
-mod style;
 mod support;
 mod trust;
 mod truthful;

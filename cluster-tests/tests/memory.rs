@@ -170,7 +170,6 @@ fn used_memory_equals_the_allocators_figure_after_slots_have_moved() {
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn burst_of_writes_without_effect_evicts_few_keys() {
     let cluster = start(2, &["--maxmemory", "32mb"]);
     let entry = &cluster.nodes[0];

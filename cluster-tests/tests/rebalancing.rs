@@ -33,14 +33,12 @@ async fn leaving_under_load_causes_no_error_and_loses_no_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored long"]
 async fn death_among_nodes_with_partners_causes_no_error_and_loses_no_key() {
     let plan = Plan { nodes: 8, before: REQUESTS_PER_S / 2, ..Plan::new(Change::Kill, KEYS, REQUESTS_PER_S) };
     assert_no_errors_or_lost_keys(&change::run(&plan).await.expect("every node serves"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored long"]
 async fn every_key_is_linearizable_through_any_node_while_a_node_joins_and_leaves() {
     let report = registers::run(fastrand::u64(..1 << 32)).await.expect("every node serves");
     assert!(report.errors.is_empty() && report.violations.is_empty(), "{report}");
@@ -48,7 +46,6 @@ async fn every_key_is_linearizable_through_any_node_while_a_node_joins_and_leave
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored long"]
 async fn blocked_clients_are_served_once_while_a_node_joins_and_leaves() {
     let reports = waiters::run(&[waiters::Change::Join, waiters::Change::Leave]).await.expect("every node serves");
     for report in reports {

@@ -4,7 +4,6 @@
 use rondache_cluster_tests::scenario::{blackout, restart};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = ".ci/ignored incidents"]
 async fn rolling_restart_under_load_causes_no_error_and_loses_no_key() {
     let plan = restart::Plan { keys: 5_000, clients: 4, answers: 2_000 };
     let report = restart::run(&plan).await.expect("those that stay serve");
@@ -13,7 +12,6 @@ async fn rolling_restart_under_load_causes_no_error_and_loses_no_key() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn killed_nodes_form_the_same_cluster_again_in_any_order() {
     let report = blackout::run();
     assert!(report.0.iter().all(|restart| restart.is_same), "{report}");

@@ -2,5 +2,4 @@
 //! separately, and runs one after another.
 
 mod node;
-mod peers;
 mod robustness;

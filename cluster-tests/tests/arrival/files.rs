@@ -354,7 +354,6 @@ fn export_without_a_quorum_succeeds_only_if_every_slot_has_a_holder() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn export_fails_at_one_of_two_nodes_that_has_dropped_its_keys() {
     let mut cluster = ClusterProcess::start(2, &[]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
@@ -370,7 +369,6 @@ fn export_fails_at_one_of_two_nodes_that_has_dropped_its_keys() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn export_from_a_node_that_is_in_no_cluster_fails() {
     let mut node = NodeProcess::start(&["--join".to_owned(), format!("127.0.0.1:{}", ports::find_free())]);
     node.wait_until("it listens", |node| node.admin_get("/livez").is_ok());

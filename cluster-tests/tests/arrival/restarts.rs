@@ -332,7 +332,6 @@ fn restored_values_are_deleted_when_a_late_node_shows_that_they_are_outdated() {
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn node_that_was_frozen_while_the_others_went_on_brings_no_old_key_back() {
     let mut cluster = start_filled_cluster(3, &[]);
     cluster.nodes[2].freeze();

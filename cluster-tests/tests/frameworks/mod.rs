@@ -155,7 +155,6 @@ fn frameworks_work_in_a_whole_database_through_another_node() {
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn frameworks_work_on_one_node() {
     let cluster = ClusterProcess::start(1, &[]);
     for db in [SPREAD_DB, WHOLE_DB] {
@@ -175,19 +174,16 @@ fn check_queues_survive_owner_death(db: u8) {
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn spread_queues_lose_no_job_when_their_owner_is_killed() {
     check_queues_survive_owner_death(SPREAD_DB);
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
 fn queues_in_a_whole_database_lose_no_job_when_its_owner_is_killed() {
     check_queues_survive_owner_death(WHOLE_DB);
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn celery_on_one_node_is_told_what_to_do_and_goes_on_with_three() {
     let (celery, mut cluster) = (Application::new("python/celery_app.py"), ClusterProcess::start(1, &[]));
     let node = &mut cluster.nodes[0];

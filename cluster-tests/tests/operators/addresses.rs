@@ -17,7 +17,6 @@ use super::{
 };
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn restarted_node_ignores_another_cluster_at_the_address_of_a_former_member() {
     for strangers in [REMOTE_ACCESS_FLAGS, "--cluster-secret a-secret-of-other-test-nodes"] {
         let mut cluster = ClusterProcess::start(2, &Vec::from_iter(REMOTE_ACCESS_FLAGS.split(' ')));
@@ -37,7 +36,6 @@ fn restarted_node_ignores_another_cluster_at_the_address_of_a_former_member() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn crashed_node_replaces_itself_by_its_dir_at_other_addresses() {
     let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
     let [first, _, moving] = &mut cluster.nodes[..] else { unreachable!() };
@@ -55,7 +53,6 @@ fn crashed_node_replaces_itself_by_its_dir_at_other_addresses() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_advertises_an_unreachable_address_is_refused_with_the_reason() {
     let Some(network) = network_or_skip(2) else { return };
     let join = format!("--join {}", network.addr(0));
@@ -69,7 +66,6 @@ fn node_that_advertises_an_unreachable_address_is_refused_with_the_reason() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn nodes_on_all_addresses_need_no_default_route() {
     let Some(network) = network_or_skip(2) else { return };
     let start = |machine, more: &str| start_on(&network, machine, &format!("--bind 0.0.0.0 {more}"));
@@ -77,7 +73,6 @@ fn nodes_on_all_addresses_need_no_default_route() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn advertised_ports_may_differ_from_the_inner_ones() {
     let Some(network) = network_or_skip(2) else { return };
     let chain = "add table ip test; add chain ip test in { type nat hook prerouting priority 0; };";
@@ -101,7 +96,6 @@ fn advertised_ports_may_differ_from_the_inner_ones() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn redis_cli_follows_moved_to_an_ipv6_address() {
     let Some(cli) = programs::find("redis-cli") else { return };
     let start = |arguments: &str| {

@@ -31,7 +31,6 @@ fn evicted_key_count(node: &NodeProcess) -> u64 {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn clients_leave_files_for_other_nodes_and_the_admin_port() {
     let first = start_after_shell_command("ulimit -S -n 64 && ulimit -H -n 256");
     assert_eq!(first.connect_raw().query_text("CONFIG SET maxclients 10000"), "OK");
@@ -73,7 +72,6 @@ impl Drop for Cgroup {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_evicts_below_the_memory_limit_of_its_container() {
     let cgroup = match Cgroup::with_memory_limit(200 << 20) {
         Ok(cgroup) => cgroup,
@@ -86,7 +84,6 @@ fn node_evicts_below_the_memory_limit_of_its_container() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container() {
     let cgroup = match Cgroup::with_memory_limit(200 << 20) {
         Ok(cgroup) => cgroup,
@@ -115,7 +112,6 @@ fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container(
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn small_node_that_joins_large_ones_costs_no_key() {
     let mut cluster = ClusterProcess::start(2, &["--maxmemory", "300mb"]);
     fill(&mut cluster.nodes[0].connect_raw(), 0..100_000, 1000);
@@ -126,7 +122,6 @@ fn small_node_that_joins_large_ones_costs_no_key() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn owner_with_room_says_that_it_evicts_for_a_full_replica_and_no_write_fails() {
     let mut cluster = ClusterProcess::start(1, &[]);
     cluster.add_with(&["--maxmemory", "30mb"]);
@@ -136,7 +131,6 @@ fn owner_with_room_says_that_it_evicts_for_a_full_replica_and_no_write_fails() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn slots_move_away_from_a_whole_database_that_fills_its_owner() {
     let mut cluster = ClusterProcess::start(2, &["--maxmemory", "100mb", "--replicas", "0"]);
     wait_until_slot_tables_agree(&mut cluster.nodes);

@@ -28,13 +28,11 @@ fn assert_failover_on_packet_loss(condition: &str) {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_gets_no_tcp_is_failed_over() {
     assert_failover_on_packet_loss("tcp dport 16379");
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_gets_no_large_packets_is_failed_over() {
     assert_failover_on_packet_loss("meta length > 1400");
 }
@@ -44,7 +42,6 @@ fn block_udp(network: &Network, machines: usize) {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn cluster_works_without_udp_and_says_so() {
     let Some(network) = network_or_skip(3) else { return };
     block_udp(&network, 3);
@@ -61,7 +58,6 @@ fn cluster_works_without_udp_and_says_so() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn slow_link_costs_the_replicas_and_no_key() {
     let Some(network) = network_or_skip(2) else { return };
     let mut nodes = start_cluster_on(&network, 2, "--maxmemory 100mb");

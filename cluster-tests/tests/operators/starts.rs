@@ -45,13 +45,11 @@ fn assert_three_clusters_merge(meet: impl FnOnce(&mut [NodeProcess], &dyn Fn(usi
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn clusters_of_one_merge_and_revive_no_key() {
     assert_three_clusters_merge(|_, introduce| (0..3).for_each(introduce));
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_merges_slowly_reaches_the_members_that_have_joined_meanwhile() {
     assert_three_clusters_merge(|nodes, introduce| {
         [0, 2].into_iter().for_each(introduce);
@@ -64,7 +62,6 @@ fn node_that_merges_slowly_reaches_the_members_that_have_joined_meanwhile() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn cluster_that_is_only_a_seed_of_another_stays_apart_and_both_say_so() {
     let Some(network) = network_or_skip(2) else { return };
     network.set_hosts_entry(1, "cache", &[network.addr(1)]).expect("a hosts file");
@@ -76,7 +73,6 @@ fn cluster_that_is_only_a_seed_of_another_stays_apart_and_both_say_so() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn nodes_of_srv_records_wait_for_the_expected_number() {
     let (Some(network), Some(dnsmasq)) = (network_or_skip(3), programs::find("dnsmasq")) else { return };
     let mut server = network.command(0, Path::new(&dnsmasq));
@@ -97,7 +93,6 @@ fn nodes_of_srv_records_wait_for_the_expected_number() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn merge_revives_no_key_that_a_former_member_has_deleted() {
     let Some(network) = network_or_skip(3) else { return };
     let all: Vec<IpAddr> = (0..3).map(|machine| network.addr(machine)).collect();
@@ -121,7 +116,6 @@ fn merge_revives_no_key_that_a_former_member_has_deleted() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn member_restarts_while_its_name_server_is_silent() {
     let Some(network) = network_or_skip(2) else { return };
     let mut nodes = start_cluster_on(&network, 2, "");

@@ -55,7 +55,6 @@ fn repeat_request_during(
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn rolling_restart_behind_haproxy_fails_no_request() {
     let Some(haproxy) = programs::find("haproxy") else { return };
     let mut cluster = ClusterProcess::start(3, &[]);
@@ -87,7 +86,6 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn planned_stops_refuse_no_write_to_a_large_whole_database() {
     let mut cluster = ClusterProcess::start(3, &["--write-acks", "1"]);
     let entry = cluster.add_with(&["--weight", "0"]).addr();
@@ -114,7 +112,6 @@ fn planned_stops_refuse_no_write_to_a_large_whole_database() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
     let mut cluster = ClusterProcess::start(5, &[]);
     fill(&mut cluster.nodes[0].connect_raw(), 0..10_000, 10);
@@ -136,7 +133,6 @@ fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_can_leave_its_keys_to_one_without_a_weight() {
     let mut cluster = ClusterProcess::start(1, &[]);
     cluster.add_with(&["--weight", "0"]);

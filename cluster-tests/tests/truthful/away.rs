@@ -63,7 +63,6 @@ impl Machines {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn deletions_of_one_pair_outlast_a_partition() {
     let Some(mut machines) = Machines::start(4, &[]) else { return };
     machines.partition_off_first_machines(2);
@@ -78,7 +77,6 @@ fn deletions_of_one_pair_outlast_a_partition() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     for round in 0..4 {
@@ -96,7 +94,6 @@ fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_leaves_while_it_is_cut_off_waits_to_report_its_deletions() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     machines.partition_off_first_machines(1);
@@ -110,7 +107,6 @@ fn node_that_leaves_while_it_is_cut_off_waits_to_report_its_deletions() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn partition_costs_no_key_under_majority() {
     let Some(mut machines) = Machines::start(5, &["--partition-policy", "majority", "--write-acks", "1"]) else {
         return;
@@ -129,7 +125,6 @@ fn partition_costs_no_key_under_majority() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
     let Some(mut machines) = Machines::start(3, &["--forget-after", "2s"]) else { return };
     machines.partition_off_first_machines(1);
@@ -158,7 +153,6 @@ fn machines_after_missed_stop() -> Option<Machines> {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_is_cut_off_during_a_stop_of_the_others_brings_no_deleted_key_back() {
     let Some(mut machines) = machines_after_missed_stop() else { return };
     machines.heal(1);
@@ -173,7 +167,6 @@ fn node_that_is_cut_off_during_a_stop_of_the_others_brings_no_deleted_key_back()
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn restarts_before_and_after_the_return_of_a_node_that_missed_a_stop_bring_no_deleted_key_back() {
     let Some(mut machines) = machines_after_missed_stop() else { return };
     machines.start_again(1..3, &FORGET_SOON);
@@ -195,7 +188,6 @@ fn restarts_before_and_after_the_return_of_a_node_that_missed_a_stop_bring_no_de
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_is_restarted_behind_a_rejecting_firewall_deletes_no_key() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     let (network, node) = (&machines.network, &mut machines.nodes[0]);
@@ -214,7 +206,6 @@ fn node_that_is_restarted_behind_a_rejecting_firewall_deletes_no_key() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
     let Some(mut machines) = Machines::start(3, &["--write-acks", "1"]) else { return };
     let mut consumers: Vec<Wire> = (0..30).map(|_| machines.nodes[0].connect_raw()).collect();
@@ -236,7 +227,6 @@ fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn cache_that_was_filled_during_a_partition_is_invalidated() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     let (mut caching, _) = Wire::connect_resp3(machines.nodes[0].addr());
@@ -288,14 +278,12 @@ fn fill_whole_database_and_freeze_each_node(arguments: &[&str], keys: usize, val
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn freezes_evict_nothing_of_a_whole_database_that_fills_most_of_its_owner() {
     let (_, left) = fill_whole_database_and_freeze_each_node(&["--maxmemory", "100mb"], 64_000, &"v".repeat(1_000));
     assert_eq!(left, 64_000);
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn whole_database_of_a_million_keys_takes_writes_soon_after_a_freeze() {
     let (longest, left) = fill_whole_database_and_freeze_each_node(&[], 1_000_000, "value");
     eprintln!("writes were taken again after {longest:?} at most");

@@ -84,7 +84,6 @@ fn node_that_was_frozen_serves_no_old_value_if_the_other_is_replaced_at_once() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn node_that_was_frozen_serves_no_old_value_if_the_other_has_left_meanwhile() {
     let mut cluster = ClusterProcess::start(2, &[]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
@@ -297,7 +296,6 @@ fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn slots_that_wait_for_a_proof_are_not_saved_at_a_stop() {
     let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
@@ -319,7 +317,6 @@ fn slots_that_wait_for_a_proof_are_not_saved_at_a_stop() {
 }
 
 #[test]
-#[ignore = ".ci/ignored incidents"]
 fn slots_wait_for_the_last_of_three_frozen_nodes() {
     for policy in ["available", "majority"] {
         let mut cluster = ClusterProcess::start(3, &["--partition-policy", policy]);

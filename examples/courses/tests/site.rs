@@ -2,7 +2,7 @@
 
 use std::{env, path::PathBuf, process::Command};
 
-use rondache_test_kit::programs;
+use rondache_test_kit::{process, programs};
 
 #[test]
 fn shield_protects_the_database_in_each_incident_of_the_page() {
@@ -14,6 +14,8 @@ fn shield_protects_the_database_in_each_incident_of_the_page() {
         .args(["-t", "-o", "wal_level=logical", "-o", "max_slot_wal_keep_size=1GB"])
         .args([node, "tests/browser.js".into(), chromium])
         .args([env!("CARGO_BIN_EXE_rondache-courses"), "--invalidator", "--rate", "500", "--node-port", "16401"])
+        .arg("--rondache")
+        .arg(process::binary())
         .env("NODE_PATH", modules)
         .status();
     assert!(status.expect("it starts").success());

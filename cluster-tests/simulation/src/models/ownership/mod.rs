@@ -8,7 +8,7 @@
 //! Liveness is checked on a copy of each quiescent state: all faults are healed, and the copy runs until nothing
 //! changes.
 //!
-//! `cargo test --release -p rondache-cluster --lib model -- --ignored --nocapture` checks larger bounds.
+//! `cargo slow-test models:: -- --ignored --nocapture` checks larger bounds.
 
 mod storage;
 mod world;

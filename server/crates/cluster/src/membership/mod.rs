@@ -21,8 +21,6 @@ pub mod exchange;
 mod gossip;
 pub mod seal;
 #[cfg(test)]
-pub(super) mod simulation;
-#[cfg(test)]
 mod tests;
 
 use std::{net::SocketAddr, sync::Arc};

@@ -33,8 +33,6 @@ mod partners;
 mod shares;
 
 #[cfg(test)]
-mod churn_tests;
-#[cfg(test)]
 mod tests;
 
 use std::{cmp::Reverse, collections::BTreeMap};

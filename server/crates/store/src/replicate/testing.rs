@@ -79,7 +79,7 @@ impl EffectTap {
         let outgoing = Outgoing::new(Identity { generation: 1, id: NodeId(1) }, 0, Arc::default());
         for shard in 0..SHARDS {
             let slots: &mut ShardSlotStates = &mut ShardSlotStates::default();
-            for slot in (0..rondache_protocol::slot::SLOTS).filter(|slot| usize::from(*slot) % SHARDS == shard) {
+            for slot in (shard as u16..rondache_protocol::slot::SLOTS).step_by(SHARDS) {
                 let link = ReplicaLink {
                     outgoing: outgoing.clone(),
                     generation: 0,

@@ -177,7 +177,8 @@ impl Coordination {
         }
         // Reseeding fails only if the store has keys. It has none, because no slot was served or replicated yet.
         let is_seeded = self.node.store.reseed(joined.facts.hash_seed, whole);
-        debug_assert!(is_seeded, "the store had keys before it had the cluster's hash seed");
+        #[cfg(feature = "testing")]
+        assert!(is_seeded, "the store had keys before it had the cluster's hash seed");
         if !is_seeded {
             tracing::error!("the node held keys before it was in a cluster, so it may serve old values; restart it");
         }

@@ -431,7 +431,7 @@ impl SimNode {
 }
 
 #[derive(Default)]
-pub(crate) struct ForwardingLinks {
+pub(in crate::clusters) struct ForwardingLinks {
     /// The peers that this node sends remote requests to, by the id of the simulated connection (wire).
     dialled: BTreeMap<u64, PeerIndex>,
     /// The connections in `dialled` that the peer has accepted.
@@ -442,7 +442,7 @@ pub(crate) struct ForwardingLinks {
 
 impl SimNode {
     /// Returns the peers that a link must connect to now.
-    pub(crate) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
+    pub(in crate::clusters) fn links_to_dial(&mut self, now: Now) -> Vec<(PeerIndex, Identity)> {
         let routing = &self.node.cluster.routing;
         self.worker.links.tick(routing, now.instant);
         self.node.stats.count_outside_batch(|stats| self.worker.links.flush_merged_read_stats(&self.node.store, stats));
@@ -456,25 +456,25 @@ impl SimNode {
         started.filter_map(|peer| routing.peer(peer).map(|known| (peer, known.identity))).collect()
     }
 
-    pub(crate) fn register_dialled_link(&mut self, peer: PeerIndex, wire: u64) {
+    pub(in crate::clusters) fn register_dialled_link(&mut self, peer: PeerIndex, wire: u64) {
         self.forwards.dialled.insert(wire, peer);
     }
 
-    pub(crate) fn on_link_open(&mut self, wire: u64) {
+    pub(in crate::clusters) fn on_link_open(&mut self, wire: u64) {
         if self.forwards.dialled.contains_key(&wire) {
             self.forwards.open.push(wire);
         }
     }
 
     /// Accepts a simulated connection (`wire`) over which another node will send requests.
-    pub(crate) fn accept_link(&mut self, host: usize, wire: u64) {
+    pub(in crate::clusters) fn accept_link(&mut self, host: usize, wire: u64) {
         let client = self.node.clients.create_unregistered(bus_addr(host), bus_addr(host), 0);
         self.forwards.serving.insert(wire, LinkServer::new(&self.node, client));
     }
 
     /// Handles bytes that have arrived on the simulated connection `wire`, and returns the bytes to send back. `None`:
     /// that connection does not carry remote requests.
-    pub(crate) fn on_link_bytes(&mut self, now: Now, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(in crate::clusters) fn on_link_bytes(&mut self, now: Now, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         if let Some(serving) = self.forwards.serving.get_mut(&wire) {
             let worker = &mut self.worker;
@@ -489,7 +489,7 @@ impl SimNode {
         Some(out)
     }
 
-    pub(crate) fn on_link_broken(&mut self, now: Now, wire: u64) {
+    pub(in crate::clusters) fn on_link_broken(&mut self, now: Now, wire: u64) {
         if let Some(serving) = self.forwards.serving.remove(&wire) {
             self.node.hub.tracking.remove_subscribed_node(&serving.late);
         }
@@ -500,7 +500,7 @@ impl SimNode {
     }
 
     /// Returns the queued remote requests and replies by connection id, and the ids of connections to dead peers.
-    pub(crate) fn take_link_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
+    pub(in crate::clusters) fn take_link_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
         let (mut out, mut ended) = (Vec::new(), Vec::new());
         for wire in &self.forwards.open {
             let peer = self.forwards.dialled[wire];

@@ -10,7 +10,7 @@ use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use rondache_store::replicate::testing::slot_key_digests;
 
 use super::{BEGAN_UNIX_MS, CoveragePoint, Faults, World};
-use crate::{
+use crate::clusters::{
     clients::{CheckedKey, QUEUE_SLOTS, SeenError, TtlWrite, hash_tag_of, list_key_of, number_in_read_reply},
     node::SimNode,
 };
@@ -82,7 +82,7 @@ impl World {
 
     /// Ends a round: stops the clients, checks all their replies against the promise for the round's faults, and starts
     /// them again. The faults must be over.
-    pub(crate) fn end_round(&mut self) {
+    pub(in crate::clusters) fn end_round(&mut self) {
         self.set_clients_running(false);
         self.run(500);
         self.check_catalog();
@@ -245,7 +245,7 @@ impl World {
     }
 
     /// Checks that each slot has an owner, and as many replicas in sync as the remaining nodes can hold.
-    pub(crate) fn check_replica_counts(&self) {
+    pub(in crate::clusters) fn check_replica_counts(&self) {
         let possible = self.options.replicas.min(self.nodes().count() - 1);
         for slot in 0..self.options.slots {
             let owner = self.owner(slot);
@@ -263,7 +263,7 @@ impl World {
 
     /// Checks that replicas have the same data as their owners, that no other node has any, and that no deadline is too
     /// late. The cluster must have settled, and the clients must be stopped.
-    pub(crate) fn check_replica_contents(&mut self) {
+    pub(in crate::clusters) fn check_replica_contents(&mut self) {
         self.run_while(LEFTOVER_DATA_MAX_MS, |world| world.find_leftover_slot_data().is_some());
         if let Some((slot, host)) = self.find_leftover_slot_data() {
             let held = self.hosts[host].node.as_ref().map(|node| node.slot_state(slot));

@@ -7,7 +7,7 @@ use rondache_node::peers::catalog::Catalog;
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 
 use super::World;
-use crate::node::SimNode;
+use crate::clusters::node::SimNode;
 
 const PREFIXES: [&str; 3] = ["a:", "b:", "c:"];
 /// The mean time between two changes of a shield rule.
@@ -63,7 +63,7 @@ impl World {
 
     /// Deletes the test's shield rules at a node. Then creates and deletes so many other rules that the catalog drops
     /// the tombstones of the test's rules.
-    pub(crate) fn churn_catalog(&mut self, host: usize) {
+    pub(in crate::clusters) fn churn_catalog(&mut self, host: usize) {
         self.add_to_trace(&("churn", host));
         PREFIXES.into_iter().for_each(|prefix| self.change_rule(host, prefix, None));
         let node = self.hosts[host].node.as_ref().expect("a member");

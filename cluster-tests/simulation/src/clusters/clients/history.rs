@@ -14,7 +14,7 @@ use super::{
     ask::{Call, CheckedKey, ClientRequest, Role, number_in_read_reply, parse_replies, random_slot},
     queues::{QUEUE_SLOTS, Queues},
 };
-use crate::{
+use crate::clusters::{
     node::Now,
     world::{Faults, Guarantee, Options, Workload},
 };
@@ -28,36 +28,36 @@ const REPLICA_STALENESS_MAX: Duration = Duration::from_secs(3);
 
 /// A key that was set with a TTL.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct TtlWrite {
-    pub(crate) slot: u16,
-    pub(crate) value: i64,
-    pub(crate) ttl_ms: u64,
-    pub(crate) called_ms: u64,
+pub(in crate::clusters) struct TtlWrite {
+    pub(in crate::clusters) slot: u16,
+    pub(in crate::clusters) value: i64,
+    pub(in crate::clusters) ttl_ms: u64,
+    pub(in crate::clusters) called_ms: u64,
 }
 
 /// An error that a client got.
 #[derive(Debug)]
-pub(crate) struct SeenError {
+pub(in crate::clusters) struct SeenError {
     /// The host that the client was connected to.
-    pub(crate) host: usize,
-    pub(crate) called_ms: u64,
-    pub(crate) reply: String,
+    pub(in crate::clusters) host: usize,
+    pub(in crate::clusters) called_ms: u64,
+    pub(in crate::clusters) reply: String,
 }
 
 /// A reply from a host without a quorum.
 #[derive(Clone, Debug)]
-pub(crate) struct MinorityReply {
-    pub(crate) host: usize,
-    pub(crate) ask: ClientRequest,
-    pub(crate) called_ms: u64,
-    pub(crate) told_ms: u64,
+pub(in crate::clusters) struct MinorityReply {
+    pub(in crate::clusters) host: usize,
+    pub(in crate::clusters) ask: ClientRequest,
+    pub(in crate::clusters) called_ms: u64,
+    pub(in crate::clusters) told_ms: u64,
     /// The effects on keys, or the text of an error.
-    pub(crate) outcome: Result<Vec<(CheckedKey, Action)>, String>,
+    pub(in crate::clusters) outcome: Result<Vec<(CheckedKey, Action)>, String>,
 }
 
 /// The replies of all clients.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(in crate::clusters) struct History {
     values: i64,
     calls: usize,
     operations: BTreeMap<CheckedKey, Vec<Operation>>,
@@ -65,20 +65,20 @@ pub(crate) struct History {
     /// The values that the caching client has, by the names of their keys.
     pub(super) cache: BTreeMap<String, (CheckedKey, Option<i64>)>,
     /// The number of slots whose rarely written keys still need their initial values.
-    pub(crate) unfilled_slots: u16,
+    pub(in crate::clusters) unfilled_slots: u16,
     /// Commands with a TTL whose deadlines were not checked yet.
-    pub(crate) timed: Vec<TtlWrite>,
+    pub(in crate::clusters) timed: Vec<TtlWrite>,
     /// The errors that clients got, and that were not checked yet.
-    pub(crate) errors: Vec<SeenError>,
+    pub(in crate::clusters) errors: Vec<SeenError>,
     /// For each call: when the client got the replies, or lost its connection.
     ended: BTreeMap<usize, Duration>,
     /// The failovers of each slot, in ascending order of time.
     failovers: BTreeMap<u16, Vec<Duration>>,
-    pub(crate) answered: u64,
+    pub(in crate::clusters) answered: u64,
     /// Hosts without a quorum. Their reads may be old, and are checked separately.
-    pub(crate) cut_off: BTreeSet<usize>,
+    pub(in crate::clusters) cut_off: BTreeSet<usize>,
     /// The replies from the hosts in `cut_off`.
-    pub(crate) minority_replies: Vec<MinorityReply>,
+    pub(in crate::clusters) minority_replies: Vec<MinorityReply>,
 }
 
 impl History {
@@ -220,7 +220,7 @@ impl History {
     }
 
     /// Records a failover of a slot.
-    pub(crate) fn note_failover(&mut self, slot: u16, now: Now) {
+    pub(in crate::clusters) fn note_failover(&mut self, slot: u16, now: Now) {
         self.failovers.entry(slot).or_default().push(Duration::from_millis(now.ms));
     }
 
@@ -232,7 +232,7 @@ impl History {
 
     /// Checks the clients' histories since the last call against the expected guarantee, and resets them. `read`
     /// returns a key's current value at its owner. `left` are the elements that remain in the lists.
-    pub(crate) fn end_round(
+    pub(in crate::clusters) fn end_round(
         &mut self,
         (faults, options): (&Faults, &Options),
         read: impl Fn(CheckedKey) -> Option<i64>,

@@ -14,8 +14,8 @@ use rondache_protocol::{
 
 /// What one linearizability check covers: a key, a hash's field, or a pair of keys that are always changed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct CheckedKey {
-    pub(crate) slot: u16,
+pub(in crate::clusters) struct CheckedKey {
+    pub(in crate::clusters) slot: u16,
     key: KeyKind,
 }
 
@@ -57,14 +57,14 @@ impl CheckedKey {
     }
 
     /// The command that reads its value.
-    pub(crate) fn read_command(self) -> String {
+    pub(in crate::clusters) fn read_command(self) -> String {
         self.command("GET", "HGET")
     }
 }
 
 /// A command or transaction on the keys of some slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ClientRequest {
+pub(in crate::clusters) enum ClientRequest {
     Get(CheckedKey),
     Set(CheckedKey, i64),
     Increment(CheckedKey),
@@ -91,7 +91,7 @@ pub(crate) enum ClientRequest {
 
 /// The kinds of clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(in crate::clusters) enum Role {
     /// A numbered client that reads and writes any keys.
     Plain(usize),
     /// A client that blocks on lists and pops their elements.
@@ -101,7 +101,7 @@ pub(crate) enum Role {
 }
 
 /// The requests that a client has sent together.
-pub(crate) struct Call {
+pub(in crate::clusters) struct Call {
     /// The client id for the linearizability checker. Each call counts as a separate client.
     pub(super) client: usize,
     pub(super) role: Role,
@@ -210,7 +210,7 @@ impl ClientRequest {
         self.command_lines().len()
     }
 
-    pub(crate) fn slots(&self) -> Vec<u16> {
+    pub(in crate::clusters) fn slots(&self) -> Vec<u16> {
         match self {
             Self::GetSome(slots) | Self::SetSome(slots, _) | Self::DeleteSome(slots) | Self::Pop(slots) => {
                 slots.clone()
@@ -227,7 +227,7 @@ impl ClientRequest {
         }
     }
 
-    pub(crate) fn is_write(&self) -> bool {
+    pub(in crate::clusters) fn is_write(&self) -> bool {
         !matches!(self, Self::Get(_) | Self::GetSome(_) | Self::GetPair(_) | Self::GetPairInMulti(_))
     }
 
@@ -299,7 +299,7 @@ impl Call {
 }
 
 /// The number in the reply to a read.
-pub(crate) fn number_in_read_reply(found: &Value) -> Option<i64> {
+pub(in crate::clusters) fn number_in_read_reply(found: &Value) -> Option<i64> {
     match found {
         Value::Null => None,
         Value::Bulk(text) => Some(number_of(text)),
@@ -308,7 +308,7 @@ pub(crate) fn number_in_read_reply(found: &Value) -> Option<i64> {
 }
 
 /// The name of a slot's list.
-pub(crate) fn list_key_of(slot: u16) -> String {
+pub(in crate::clusters) fn list_key_of(slot: u16) -> String {
     format!("{}list", hash_tag_of(slot))
 }
 
@@ -317,7 +317,7 @@ pub(super) fn number_of(text: &Bytes) -> i64 {
 }
 
 /// Parses all replies of a call.
-pub(crate) fn parse_replies(mut bytes: &[u8]) -> Vec<Value> {
+pub(in crate::clusters) fn parse_replies(mut bytes: &[u8]) -> Vec<Value> {
     let mut decoder = ReplyDecoder::new(ReplyLimits::default());
     let mut replies = Vec::new();
     while !bytes.is_empty() {
@@ -332,7 +332,7 @@ pub(crate) fn parse_replies(mut bytes: &[u8]) -> Vec<Value> {
 const SIMULATED_SLOTS_MAX: usize = 64;
 
 /// Returns a hash tag whose keys belong to the slot.
-pub(crate) fn hash_tag_of(slot: u16) -> &'static str {
+pub(in crate::clusters) fn hash_tag_of(slot: u16) -> &'static str {
     static TAGS: OnceLock<Vec<String>> = OnceLock::new();
     let tags = TAGS.get_or_init(|| {
         let mut tags: Vec<Option<String>> = vec![None; SIMULATED_SLOTS_MAX];

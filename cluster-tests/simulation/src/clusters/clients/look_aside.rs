@@ -17,8 +17,8 @@ use super::{
     ask::{Call, CheckedKey, ClientRequest, Role, number_of, parse_replies},
 };
 
-pub(crate) const WAIT_MS: u64 = 500;
-pub(crate) const CONVERGENCE_TIME_MS: u64 = 3 * LEASE_MS;
+pub(in crate::clusters) const WAIT_MS: u64 = 500;
+pub(in crate::clusters) const CONVERGENCE_TIME_MS: u64 = 3 * LEASE_MS;
 const LEASE_MS: u64 = 3000;
 /// The application uses one key in each of these slots.
 const SLOTS: [u16; 6] = [0, 5, 10, 15, 19, 22];
@@ -39,15 +39,15 @@ struct OriginRow {
 
 /// The origin, and the state of the application's clients.
 #[derive(Default)]
-pub(crate) struct LookAside {
-    pub(crate) is_writing: bool,
+pub(in crate::clusters) struct LookAside {
+    pub(in crate::clusters) is_writing: bool,
     /// Whether loads may take longer than `WAIT`, and writers may SET. In both cases several clients may load a key at
     /// once.
-    pub(crate) allows_concurrent_loads: bool,
+    pub(in crate::clusters) allows_concurrent_loads: bool,
     /// The longest time that a GET may take.
-    pub(crate) read_ms_max: u64,
+    pub(in crate::clusters) read_ms_max: u64,
     /// The number of values that were compared with the origin.
-    pub(crate) compared: u64,
+    pub(in crate::clusters) compared: u64,
     rows: BTreeMap<u16, OriginRow>,
     /// For each client that is reading the origin: when it finishes, and the SET that it then sends.
     loading: BTreeMap<usize, (u64, ClientRequest)>,

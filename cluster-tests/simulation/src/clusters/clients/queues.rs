@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// One list in each of these slots.
-pub(crate) const QUEUE_SLOTS: [u16; 3] = [1, 7, 13];
+pub(in crate::clusters) const QUEUE_SLOTS: [u16; 3] = [1, 7, 13];
 
 /// The elements of all lists during a round. Each is unique.
 #[derive(Debug, Default)]

@@ -21,13 +21,10 @@
 //! INCR and DEL, the same for hashes, and in some scenarios also MGET, MSET, DEL of several slots, transactions and pipelines. Two of them
 //! wait in BLPOP, one caches values, and an operator changes the catalog.
 //!
-//! `RONDACHE_SIM_SEEDS=500 cargo test -p rondache-server --lib simulation::` runs many seeds.
+//! `RONDACHE_SIM_SEEDS=500 cargo slow-test clusters::` runs many seeds.
 //! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
 
-#![cfg(test)]
-
 mod clients;
-mod models;
 mod node;
 mod partition;
 mod scenarios;
@@ -62,8 +59,13 @@ fn run(seed: u64, scenario: Scenario) -> World {
 
 /// Runs a scenario with each random seed. Fails unless each of the `situations` has occurred in some run.
 fn run_all(scenario: Scenario, situations: &[CoveragePoint]) {
+    run_seeds(scenario, SEEDS, situations);
+}
+
+/// As [`run_all`], for a scenario that needs another number of seeds.
+fn run_seeds(scenario: Scenario, usual: u64, situations: &[CoveragePoint]) {
     let reached = Mutex::new(BTreeSet::new());
-    let count = simulation::run_all_seeds(scenario as u64, SEEDS, |seed| {
+    let count = simulation::run_all_seeds(scenario as u64, usual, |seed| {
         let mut world = run(seed, scenario);
         reached.lock().unwrap().append(&mut world.reached);
         world.trace_digest()
@@ -154,7 +156,7 @@ fn node_that_is_cut_off_again_and_again_revives_no_key() {
 
 #[test]
 fn death_while_three_sides_meet_again_revives_no_key() {
-    run_all(Scenario::Shattered, &[TwoOwners, Outdated, Checked(NoOutdatedValue)]);
+    run_seeds(Scenario::Shattered, 10 * SEEDS, &[TwoOwners, Outdated, Checked(NoOutdatedValue)]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use rondache_node::peers::{
 use rondache_protocol::bus::identity::Identity;
 
 use super::{Event, NodeInput, World};
-use crate::{
+use crate::clusters::{
     node::{OutgoingMessage, SimNode, bus_addr, host_at},
     wires::{Endpoint, WireEvent, WirePurpose},
 };
@@ -197,7 +197,7 @@ impl World {
 
     /// Sends the waiting bytes of a node's streams and links.
     pub(super) fn send_frames(&mut self, host: usize, node: &mut SimNode) {
-        debug_assert_eq!(bus_addr(host), node.membership.me().addrs.bus);
+        assert_eq!(bus_addr(host), node.membership.me().addrs.bus);
         let (frames, ended) = node.take_stream_frames();
         let (more, more_ended) = node.take_link_frames();
         for (wire, bytes) in frames.into_iter().chain(more) {
@@ -248,7 +248,7 @@ impl World {
     }
 
     /// Breaks a random open connection between two nodes.
-    pub(crate) fn break_random_wire(&mut self) {
+    pub(in crate::clusters) fn break_random_wire(&mut self) {
         if let Some(wire) = self.wires.random_open(&mut self.random) {
             self.add_to_trace(&("break", wire));
             self.break_wire(wire);

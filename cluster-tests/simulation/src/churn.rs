@@ -1,8 +1,7 @@
 //! How even the shares stay, and how much data moves, during long random series of joins and leaves.
 //!
-//! `cargo test --workspace --lib shares_stay_even_and_little_moves -- --nocapture` prints the table. The
-//! environment variables `RONDACHE_CHURN_STEPS` (steps per row; the default suits an unoptimised build) and
-//! `RONDACHE_CHURN_SEED` change the length and the random series.
+//! `cargo slow-test churn:: -- --nocapture` prints the table. The environment variables `RONDACHE_CHURN_STEPS` (steps
+//! per row) and `RONDACHE_CHURN_SEED` change the length and the random series.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -11,7 +10,7 @@ use rondache_protocol::{
     slot::SLOTS,
 };
 
-use super::{Candidate, Holders, MoveCounts, place};
+use rondache_cluster::placement::{Candidate, Holders, MoveCounts, place};
 
 /// A cluster whose members change. Each placement is completed before the next change.
 struct Churn {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rondache_node::peers::thread::net::JoinedAs;
 
 use super::{Host, World};
-use crate::node::SimNode;
+use crate::clusters::node::SimNode;
 
 /// The largest number of hosts.
 const HOSTS_MAX: usize = 7;
@@ -55,13 +55,13 @@ impl World {
     }
 
     /// The hosts whose nodes are members and are not leaving.
-    pub(crate) fn active_hosts(&self) -> Vec<usize> {
+    pub(in crate::clusters) fn active_hosts(&self) -> Vec<usize> {
         let stays = |node: &SimNode| node.is_joined && !node.is_leaving;
         (0..self.hosts.len()).filter(|host| self.hosts[*host].node.as_ref().is_some_and(stays)).collect()
     }
 
     /// The host that executes each slot.
-    pub(crate) fn serving_host_by_slot(&self) -> BTreeMap<u16, usize> {
+    pub(in crate::clusters) fn serving_host_by_slot(&self) -> BTreeMap<u16, usize> {
         let hosts = self.active_hosts().into_iter().flat_map(|host| {
             self.switch_to_host(host);
             let node = self.hosts[host].node.as_ref();
@@ -72,13 +72,13 @@ impl World {
     }
 
     /// A random host whose node is a member and is not leaving.
-    pub(crate) fn random_active_host(&mut self) -> usize {
+    pub(in crate::clusters) fn random_active_host(&mut self) -> usize {
         let staying = self.active_hosts();
         self.random.choice(staying).expect("scenarios leave some nodes")
     }
 
     /// Adds a node. Returns `false` if there are too many hosts.
-    pub(crate) fn try_add_node(&mut self) -> bool {
+    pub(in crate::clusters) fn try_add_node(&mut self) -> bool {
         let has_room = self.hosts.len() < HOSTS_MAX;
         if has_room {
             self.add_to_trace(&"join");
@@ -88,14 +88,14 @@ impl World {
     }
 
     /// Kills a node, even if too few are left for a quorum.
-    pub(crate) fn kill(&mut self, host: usize) {
+    pub(in crate::clusters) fn kill(&mut self, host: usize) {
         self.add_to_trace(&("kill", host));
         self.faults.mark_faulty([host], self.now_ms);
         self.end_node_process(host);
     }
 
     /// Kills a node if the others still have a quorum. Returns whether it did.
-    pub(crate) fn kill_if_quorum_remains(&mut self, host: usize) -> bool {
+    pub(in crate::clusters) fn kill_if_quorum_remains(&mut self, host: usize) -> bool {
         let is_allowed = self.can_lose_one_node();
         if is_allowed {
             self.kill(host);
@@ -105,7 +105,7 @@ impl World {
 
     /// Whether the remaining nodes would keep a quorum if one node died. Nodes that died earlier still count as
     /// members.
-    pub(crate) fn can_lose_one_node(&self) -> bool {
+    pub(in crate::clusters) fn can_lose_one_node(&self) -> bool {
         let up = self.active_hosts().len();
         up >= 3 && (up - 1) * 2 > self.largest_quorum_population()
     }
@@ -116,13 +116,13 @@ impl World {
         nodes.map(|node| node.view.quorum_population()).max().unwrap_or(0)
     }
 
-    pub(crate) fn restart(&mut self, host: usize) {
+    pub(in crate::clusters) fn restart(&mut self, host: usize) {
         self.add_to_trace(&("restart", host));
         self.start_node(host);
     }
 
     /// Starts a node on each host that has none.
-    pub(crate) fn restart_all(&mut self) {
+    pub(in crate::clusters) fn restart_all(&mut self) {
         for host in 0..self.hosts.len() {
             if self.hosts[host].node.is_none() {
                 self.restart(host);
@@ -131,20 +131,20 @@ impl World {
     }
 
     /// Sends SIGTERM to a node, unless fewer than three would stay.
-    pub(crate) fn terminate_if_enough_remain(&mut self, host: usize) {
+    pub(in crate::clusters) fn terminate_if_enough_remain(&mut self, host: usize) {
         if self.active_hosts().len() > 3 {
             self.terminate(host);
         }
     }
 
     /// Sends SIGTERM to a node, even if it is the last.
-    pub(crate) fn terminate(&mut self, host: usize) {
+    pub(in crate::clusters) fn terminate(&mut self, host: usize) {
         self.add_to_trace(&("terminate", host));
         self.hosts[host].node.iter_mut().for_each(SimNode::leave);
     }
 
     /// Gives the disks to other hosts, as if the nodes got other addresses. No node may be running.
-    pub(crate) fn shuffle_disks(&mut self) {
+    pub(in crate::clusters) fn shuffle_disks(&mut self) {
         self.add_to_trace(&"swap disks");
         let mut disks: Vec<_> = self.hosts.iter().map(|host| host.disk.clone()).collect();
         self.random.shuffle(&mut disks);
@@ -152,13 +152,13 @@ impl World {
     }
 
     /// Drops all coordinator messages to a host, until the network heals.
-    pub(crate) fn drop_coordinator_messages_to(&mut self, host: usize) {
+    pub(in crate::clusters) fn drop_coordinator_messages_to(&mut self, host: usize) {
         self.add_to_trace(&("unanswered", host));
         self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
         self.host_without_coordinator_messages = Some(host);
     }
 
-    pub(crate) fn freeze(&mut self, host: usize, ms: u64) {
+    pub(in crate::clusters) fn freeze(&mut self, host: usize, ms: u64) {
         self.add_to_trace(&("freeze", host, ms));
         self.faults.mark_faulty([host], self.now_ms);
         self.faults.freezes_ms.insert(self.now_ms);
@@ -166,13 +166,13 @@ impl World {
     }
 
     /// Sets a host's clock.
-    pub(crate) fn set_clock_skew(&mut self, host: usize, skew_ms: i64) {
+    pub(in crate::clusters) fn set_clock_skew(&mut self, host: usize, skew_ms: i64) {
         self.add_to_trace(&("set clock", host, skew_ms));
         let now_ms = self.now_ms;
         self.hosts[host].skews_ms.push((now_ms, skew_ms));
     }
 
-    pub(crate) fn cut_off(&mut self, side: &BTreeSet<usize>, is_one_way: bool) {
+    pub(in crate::clusters) fn cut_off(&mut self, side: &BTreeSet<usize>, is_one_way: bool) {
         self.add_to_trace(&("cut off", side, is_one_way));
         let rest: BTreeSet<usize> = (0..self.hosts.len()).filter(|host| !side.contains(host)).collect();
         let nodes_on =
@@ -185,7 +185,7 @@ impl World {
     }
 
     /// Cuts the connection between two hosts.
-    pub(crate) fn cut_link(&mut self, left: usize, right: usize) {
+    pub(in crate::clusters) fn cut_link(&mut self, left: usize, right: usize) {
         self.add_to_trace(&("part", left, right));
         if left != right {
             self.network.cut.extend([(left, right), (right, left)]);
@@ -193,7 +193,7 @@ impl World {
     }
 
     /// Makes some links slow, and all of them lossy and unordered.
-    pub(crate) fn degrade_links(&mut self, loss_max: u8, slow_ms_max: u64) {
+    pub(in crate::clusters) fn degrade_links(&mut self, loss_max: u8, slow_ms_max: u64) {
         self.add_to_trace(&"spoil links");
         if loss_max > HARMLESS_LOSS_PERCENT_MAX {
             self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
@@ -212,7 +212,7 @@ impl World {
     }
 
     /// Ends all faults of the network.
-    pub(crate) fn heal(&mut self) {
+    pub(in crate::clusters) fn heal(&mut self) {
         self.add_to_trace(&"heal");
         self.network.heal();
         self.host_without_coordinator_messages = None;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 
 use super::{Guarantee, STEP_MS, World};
-use crate::{clients::hash_tag_of, node::SimNode};
+use crate::clusters::{clients::hash_tag_of, node::SimNode};
 
 /// The database of the canary keys: keys that are written once and changed at most once, to detect lost keys and old
 /// values. The clients use database 0. If that is a whole database, slot 0 holds their keys and canary keys.
@@ -78,7 +78,7 @@ impl CanaryKeys {
 impl World {
     /// Writes the canary keys for a new round. Writes none with `write-acks`, because `run_now` does not wait for
     /// replicas.
-    pub(crate) fn write_canary_keys(&mut self) {
+    pub(in crate::clusters) fn write_canary_keys(&mut self) {
         self.ledger = CanaryKeys {
             losses_before_ms: self.last_loss_times_ms().collect(),
             empty_slots_before: self

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use rondache_protocol::bus::hello::VERSIONS;
 
 use super::{CoveragePoint, World};
-use crate::scenarios::SETTLE_TIMEOUT_MS;
+use crate::clusters::scenarios::SETTLE_TIMEOUT_MS;
 
 const OLD_PROGRAM_VERSIONS: (u16, u16) = VERSIONS;
 const NEW_PROGRAM_VERSIONS: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
@@ -13,7 +13,7 @@ const NEW_PROGRAM_VERSIONS: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
 impl World {
     /// Upgrades, rolls back, upgrades again, raises the cluster version, and checks that the old program cannot join.
     /// `fault` causes one fault, and lets the cluster recover.
-    pub(crate) fn play_upgrade_and_rollback(&mut self, fault: fn(&mut Self)) {
+    pub(in crate::clusters) fn play_upgrade_and_rollback(&mut self, fault: fn(&mut Self)) {
         for program in [NEW_PROGRAM_VERSIONS, OLD_PROGRAM_VERSIONS, NEW_PROGRAM_VERSIONS] {
             self.rolling_restart(program, fault);
             if self.cluster_versions().any(|version| version != OLD_PROGRAM_VERSIONS.1) {

@@ -19,7 +19,7 @@ const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
 
 /// The guarantees for the keys after a round of faults, weakest first. Each variant includes the weaker ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Guarantee {
+pub(in crate::clusters) enum Guarantee {
     /// No key shows a value that was replaced or deleted.
     NoOutdatedValue,
     /// Keys that no client has written since the first fault are still there.
@@ -29,7 +29,7 @@ pub(crate) enum Guarantee {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
+pub(in crate::clusters) struct Faults {
     first_ms: Option<u64>,
     /// The number of nodes when the round began.
     nodes: usize,
@@ -67,7 +67,7 @@ impl Faults {
         spans.push(since_ms.unwrap_or(now_ms - STEP_MS)..=now_ms + STEP_MS);
     }
 
-    pub(crate) fn expected_guarantee(&self, options: &Options) -> Guarantee {
+    pub(in crate::clusters) fn expected_guarantee(&self, options: &Options) -> Guarantee {
         let replicas = options.replicas.min(self.nodes.saturating_sub(1));
         let is_exact = match options.policy {
             PartitionPolicy::Available => self.faulty.len() <= options.write_acks && !self.is_split,
@@ -87,12 +87,12 @@ impl Faults {
     /// Whether a partition may have cut off a replica together with its owner. The replica may then have applied a
     /// write that was never confirmed to the client, and cannot tell that write from a confirmed one. When the
     /// partition heals, the replica reports the key as replaced, so the other side may delete the key.
-    pub(crate) fn may_isolate_replica_with_owner(&self, options: &Options) -> bool {
+    pub(in crate::clusters) fn may_isolate_replica_with_owner(&self, options: &Options) -> bool {
         options.replicas > 1 && self.has_cut && self.faulty.len() > 1
     }
 
     /// Whether a write at `at_ms` had reached the replicas before the first fault.
-    pub(crate) fn was_replicated_before_faults(&self, at_ms: u64) -> bool {
+    pub(in crate::clusters) fn was_replicated_before_faults(&self, at_ms: u64) -> bool {
         self.first_ms.is_none_or(|first_ms| at_ms + REPLICATION_LAG_MS_MAX < first_ms)
     }
 
@@ -104,7 +104,7 @@ impl Faults {
 
     /// Whether a write may have been lost with the node that executed it. Only then may the value that it replaced or
     /// deleted reappear.
-    pub(crate) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
+    pub(in crate::clusters) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
         let may_be_unsent =
             self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();

@@ -29,23 +29,23 @@ struct OutgoingStream {
 }
 
 #[derive(Default)]
-pub(crate) struct Streams {
+pub(in crate::clusters) struct Streams {
     feeding: Vec<OutgoingStream>,
     /// Streams from other nodes, by the id of their simulated connection.
     applying: BTreeMap<u64, Applier>,
 }
 
 /// A replication stream that needs a connection. `at` is its index in `Streams::feeding`.
-pub(crate) struct StreamToDial {
-    pub(crate) at: usize,
-    pub(crate) to: Identity,
-    pub(crate) stream: u16,
-    pub(crate) session: u64,
+pub(in crate::clusters) struct StreamToDial {
+    pub(in crate::clusters) at: usize,
+    pub(in crate::clusters) to: Identity,
+    pub(in crate::clusters) stream: u16,
+    pub(in crate::clusters) session: u64,
 }
 
 impl SimNode {
     /// Returns the streams that must connect now.
-    pub(crate) fn streams_to_dial(&mut self, now: Now) -> Vec<StreamToDial> {
+    pub(in crate::clusters) fn streams_to_dial(&mut self, now: Now) -> Vec<StreamToDial> {
         while let Ok(outgoing) = self.outlets.opened.try_recv() {
             self.streams.feeding.push(OutgoingStream { outgoing, wire: None, has_resumed: false, redial_ms: now.ms });
         }
@@ -58,12 +58,17 @@ impl SimNode {
         self.streams.feeding.iter().enumerate().filter_map(dialled).collect()
     }
 
-    pub(crate) fn assign_wire_to_stream(&mut self, at: usize, wire: u64) {
+    pub(in crate::clusters) fn assign_wire_to_stream(&mut self, at: usize, wire: u64) {
         (self.streams.feeding[at].wire, self.streams.feeding[at].has_resumed) = (Some(wire), false);
     }
 
     /// Accepts another node's replication stream on the simulated connection `wire`. Returns the bytes to send first.
-    pub(crate) fn accept_stream(&mut self, wire: u64, from: Identity, (stream, session): (u16, u64)) -> Vec<u8> {
+    pub(in crate::clusters) fn accept_stream(
+        &mut self,
+        wire: u64,
+        from: Identity,
+        (stream, session): (u16, u64),
+    ) -> Vec<u8> {
         let applier = Applier::new(&self.replication, from, stream, session);
         let mut acks = Vec::new();
         applier.append_earlier_refusals(&mut acks);
@@ -74,7 +79,7 @@ impl SimNode {
 
     /// Handles bytes that have arrived on the simulated connection `wire`, and returns the bytes to send back. `None`:
     /// that connection does not carry a replication stream.
-    pub(crate) fn on_stream_bytes(&mut self, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(in crate::clusters) fn on_stream_bytes(&mut self, wire: u64, bytes: &[u8]) -> Option<Vec<u8>> {
         if let Some(applier) = self.streams.applying.get_mut(&wire) {
             let mut acks = Vec::new();
             applier.apply(bytes, &mut acks).expect("members make sense");
@@ -103,7 +108,7 @@ impl SimNode {
         Some(Vec::new())
     }
 
-    pub(crate) fn on_stream_broken(&mut self, now: Now, wire: u64) {
+    pub(in crate::clusters) fn on_stream_broken(&mut self, now: Now, wire: u64) {
         self.streams.applying.remove(&wire);
         if let Some(feeding) = self.streams.feeding.iter_mut().find(|feeding| feeding.wire == Some(wire)) {
             (feeding.wire, feeding.redial_ms) = (None, now.ms + REDIAL_DELAY_MS);
@@ -111,7 +116,7 @@ impl SimNode {
     }
 
     /// Returns the replication frames to send by connection id, and the connection ids of streams that have ended.
-    pub(crate) fn take_stream_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
+    pub(in crate::clusters) fn take_stream_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
         let (mut out, mut ended) = (Vec::new(), Vec::new());
         let cx = Context::from_waker(Waker::noop());
         for feeding in &self.streams.feeding {
@@ -131,7 +136,7 @@ impl SimNode {
     }
 
     /// Whether all records of its streams have been acknowledged.
-    pub(crate) fn are_streams_fully_acked(&self) -> bool {
+    pub(in crate::clusters) fn are_streams_fully_acked(&self) -> bool {
         self.streams.feeding.iter().all(|feeding| feeding.outgoing.lag(0).records == 0)
     }
 }

@@ -14,12 +14,12 @@ use rondache_protocol::bus::{
     identity::{Identity, NodeId},
 };
 
-use super::{
+use rondache_cluster::membership::{
     GossipSettings, Membership, Output,
     exchange::{Exchange, MemberRecord},
     seal::{DATAGRAM_LEN_MAX, DatagramKey, Sealer},
 };
-use crate::{
+use rondache_cluster::{
     member::{MemberInfo, View},
     simulation::info,
 };

@@ -1,0 +1,13 @@
+//! Searches for faults of clusters, in one thread and in virtual time. They link the optimised libraries of a node.
+//!
+//! | module | runs |
+//! |---|---|
+//! | `clusters` | whole nodes and their clients, through random faults |
+//! | `gossip` | up to a thousand members that only exchange gossip |
+//! | `models` | the protocols of one slot, through every state up to a bound |
+//! | `churn` | the placement, through long series of joins and leaves |
+
+mod churn;
+mod clusters;
+mod gossip;
+mod models;
