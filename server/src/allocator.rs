@@ -8,7 +8,7 @@ use std::{
     sync::LazyLock,
 };
 
-use rondache_node::memory::Allocator;
+use rondache_memory::Allocator;
 use rondache_store::compact::DefragHints;
 use rondache_system::os;
 use tikv_jemalloc_sys::{mallctlbymib, mallctlnametomib};

@@ -133,7 +133,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         let mut again = Command::new(env::current_exe()?);
         return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
     }
-    node.cluster.control.loss.get().map_or(Ok(()), |loss| Err(loss.as_str().into()))
+    node.cluster.control.loss().map_or(Ok(()), |loss| Err(loss.into()))
 }
 
 /// Starts the program again as a daemon. Returns `true` if it did, so that this process should exit. Returns `false` in

@@ -161,7 +161,7 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
     let calls = ["thread::spawn(", "thread::Builder::new(", "runtime::Builder::new"];
     // Exempt are the program's own threads, which do not belong to the node. `advertise.rs` runs before there is a node.
     let exempt = [
-        "server/crates/node/src/memory/",
+        "server/crates/memory/",
         "server/crates/runtime/src/lifecycle/advertise.rs",
         "server/crates/cli/",
         "server/fuzz/",
@@ -360,7 +360,7 @@ fn assert_no_upward_imports(folder: &str) {
     // The crate's root may import every layer.
     imports.retain(|module, _| module[0] != "lib");
     let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();
-    assert!(pairs.len() > 100, "only {} imports were found", pairs.len());
+    assert!(pairs.len() > 10, "only {} imports were found", pairs.len());
     let upwards = pairs.iter().filter(|(from, to)| depth(to) < depth(from));
     let places: Vec<String> = upwards.map(|(from, to)| format!("{} uses {}", from.join("::"), to.join("::"))).collect();
     assert_no_violations("imports from a higher room", &places);

@@ -7,6 +7,7 @@
 mod flags;
 mod keys;
 mod lookup;
+pub mod numbers;
 mod scope;
 mod spec;
 mod spread;

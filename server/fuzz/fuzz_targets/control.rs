@@ -10,7 +10,7 @@ use rondache_cluster::{
     storage::{HeldData, Order, Storage},
 };
 use rondache_fuzz::{member, pieces};
-use rondache_node::peers::bus::control::{Answer, Control, Question};
+use rondache_peers::bus::control::{Answer, Control, Question};
 use rondache_protocol::bus::{changes::ChangeList, codec, identity::Identity};
 use serde::{Serialize, de::DeserializeOwned};
 

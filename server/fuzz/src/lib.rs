@@ -7,7 +7,8 @@ use rondache_cluster::{
     storage::{Order, Storage},
 };
 use rondache_config::settings::Settings;
-use rondache_node::{Node, peers::routing::Peer};
+use rondache_node::Node;
+use rondache_peers::routing::Peer;
 use rondache_protocol::{
     bus::{
         forward::{ForwardEncoder, RequestOptions, kind},

@@ -1,6 +1,6 @@
 //! Any node serves any key.
 
-use rondache_node::peers::routing::Route;
+use rondache_peers::routing::Route;
 
 use super::{formed::FormedCluster, support::Cluster};
 

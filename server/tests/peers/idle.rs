@@ -1,10 +1,6 @@
 //! Nodes become idle, and each kind of work wakes them.
 
-use std::{
-    sync::{atomic::Ordering::Relaxed, mpsc},
-    thread,
-    time::Duration,
-};
+use std::{sync::mpsc, thread, time::Duration};
 
 use rondache_node::Node;
 use rondache_protocol::slot::slot_of;
@@ -82,7 +78,7 @@ fn freeze_wakes_an_idle_node_and_holds_its_requests() {
 fn deadline_of_a_key_wakes_an_idle_node() {
     let formed = FormedCluster::start_single_node(|_| {});
     let (node, mut client) = (formed.nodes[0].node(), formed.connect(0));
-    node.housekeeping.is_paused.store(true, Relaxed);
+    node.housekeeping.pause(true);
     let deadline_ms = clock::unix_ms() + 2 * EXPIRES_SOON_MS;
     client.assert_reply(&format!("SET k v PXAT {deadline_ms}"), "+OK|");
     wait_for_idle_state(&formed, true);
@@ -92,7 +88,7 @@ fn deadline_of_a_key_wakes_an_idle_node() {
         // Sweep all shards twice, because the sweeper skips a shard that happens to be locked.
         assert_eq!((0..2 * SHARDS).any(|_| sweeper.step(&mut ks).expires_soon), is_soon);
     }
-    node.housekeeping.is_paused.store(false, Relaxed);
+    node.housekeeping.pause(false);
     wait_for_idle_state(&formed, false);
 }
 

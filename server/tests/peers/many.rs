@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_node::peers::routing::Route;
+use rondache_peers::routing::Route;
 use rondache_protocol::slot::slot_of;
 use rondache_test_kit::wire::Wire;
 

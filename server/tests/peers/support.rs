@@ -7,7 +7,7 @@ use std::{
 };
 
 use rondache_cluster::member::Addrs;
-use rondache_node::peers::{
+use rondache_peers::{
     bus::forwarding::PlainDial,
     routing::{Peer, PeerIndex, Route},
 };
@@ -71,7 +71,7 @@ impl Cluster {
         usize::from(slot) * self.nodes.len() / usize::from(SLOTS)
     }
 
-    fn routing(&self, at: usize) -> &rondache_node::peers::routing::Routing {
+    fn routing(&self, at: usize) -> &rondache_peers::routing::Routing {
         &self.nodes[at].node().cluster.routing
     }
 

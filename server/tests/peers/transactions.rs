@@ -1,6 +1,6 @@
 //! Transactions through any node.
 
-use rondache_node::peers::routing::Route;
+use rondache_peers::routing::Route;
 use rondache_protocol::slot::slot_of;
 
 use super::support::Cluster;

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use rondache_protocol::command::{self, CommandSpec, DatabaseArgs};
-use rondache_request::{args::Args, table, table::LastCommand};
+use rondache_protocol::command::{self, CommandSpec, DatabaseArgs, numbers};
+use rondache_vocabulary::arguments::Arguments;
 
 /// Denied keys and channels are truncated to this many bytes when they are shown.
 const DENIED_NAME_LEN_MAX: usize = 1024;
@@ -17,7 +17,7 @@ pub struct Call<'a> {
     pub(crate) spec: &'static CommandSpec,
     /// The bit of this command or subcommand in a `CommandSet`, and the index of its statistics. Not a hash slot.
     pub(crate) slot: u16,
-    pub(crate) args: &'a Args<'a>,
+    pub(crate) args: &'a dyn Arguments,
     /// The selected database.
     pub(crate) db: usize,
 }
@@ -26,14 +26,14 @@ impl<'a> Call<'a> {
     /// A call by a client that has selected `db`.
     #[inline]
     #[must_use]
-    pub fn new(index: u16, args: &'a Args<'a>, db: usize) -> Self {
+    pub fn new(index: u16, args: &'a dyn Arguments, db: usize) -> Self {
         let (spec, slot) = (command::spec(index), index);
         let mut call = Self { index, spec, slot, args, db };
         if !spec.subcommands.is_empty()
             && let Some((place, subcommand)) = spec.subcommand(args.get(1))
         {
             call.spec = subcommand;
-            call.slot = table::subcommand_counter_indexes(index).start + place as u16;
+            call.slot = numbers::subcommand_counter_indexes(index).start + place as u16;
         }
         call
     }
@@ -54,10 +54,10 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The command as CLIENT LIST shows it.
+    /// The command's index in the table, and its arguments.
     #[must_use]
-    pub fn to_last_command(&self) -> LastCommand {
-        LastCommand::of(self.index, self.args)
+    pub fn command(&self) -> (u16, &'a dyn Arguments) {
+        (self.index, self.args)
     }
 }
 

@@ -4,13 +4,9 @@ use std::ops::Range;
 
 use bitflags::bitflags;
 use rondache_protocol::command::{
-    self, AclCategories, ChannelArgs, CommandSpec, DatabaseArgs, Flags, KeyAccess, KeyFinder, for_each_key,
+    self, AclCategories, ChannelArgs, CommandSpec, DatabaseArgs, Flags, KeyAccess, KeyFinder, for_each_key, numbers,
 };
-use rondache_request::{args::Args, table};
-use rondache_store::{
-    DATABASES,
-    util::{glob, number},
-};
+use rondache_vocabulary::{DATABASES, arguments::Arguments, glob, number};
 
 use crate::call::{Call, Denial};
 
@@ -121,7 +117,7 @@ impl Selector {
 
     /// Quickly allows a call with one key. `false` is not a denial: [`Selector::check`] must then decide.
     #[inline(always)]
-    pub(crate) fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
+    pub(crate) fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &impl Arguments) -> bool {
         let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
         matches!((&self.databases, spec.channels), (AllowedDatabases::All, ChannelArgs::None))
             && self.commands.contains(index)
@@ -307,7 +303,7 @@ impl Pattern {
 const COMMAND_SET_WORDS: usize = 16;
 
 /// A set of commands and subcommands. Each has one bit, at the index of its counter: see
-/// [`table::subcommand_counter_index`].
+/// [`numbers::subcommand_counter_index`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommandSet([u64; COMMAND_SET_WORDS]);
 
@@ -347,12 +343,14 @@ impl ResolvedCommand {
         let (command, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub)));
         let index = command::lookup(command.as_bytes())?;
         match subcommand {
-            None => {
-                Some(Self { slot: index, subcommands: table::subcommand_counter_indexes(index), is_subcommand: false })
-            }
+            None => Some(Self {
+                slot: index,
+                subcommands: numbers::subcommand_counter_indexes(index),
+                is_subcommand: false,
+            }),
             Some(subcommand) => {
                 let (place, _) = command::spec(index).subcommand(subcommand.as_bytes())?;
-                let slot = table::subcommand_counter_indexes(index).start + place as u16;
+                let slot = numbers::subcommand_counter_indexes(index).start + place as u16;
                 Some(Self { slot, subcommands: 0..0, is_subcommand: true })
             }
         }
@@ -373,7 +371,7 @@ pub fn category(name: &str) -> Option<AclCategories> {
 pub(crate) fn command_bits_of(category: AclCategories) -> impl Iterator<Item = u16> {
     (0_u16..).zip(command::all()).flat_map(move |(index, spec)| {
         let own = spec.acl.contains(category);
-        let subcommands = table::subcommand_counter_indexes(index).zip(spec.subcommands);
+        let subcommands = numbers::subcommand_counter_indexes(index).zip(spec.subcommands);
         let chosen = subcommands.filter(move |(_, sub)| own || sub.acl.contains(category)).map(|(slot, _)| slot);
         own.then_some(index).into_iter().chain(chosen)
     })
@@ -382,7 +380,7 @@ pub(crate) fn command_bits_of(category: AclCategories) -> impl Iterator<Item = u
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use rondache_request::table;
+    use rondache_protocol::command::numbers;
 
     use super::*;
 
@@ -396,12 +394,12 @@ mod tests {
 
     #[test]
     fn every_command_and_subcommand_has_a_bit() {
-        assert!(table::command_counter_count() * 2 <= COMMAND_SET_WORDS * 64, "{}", table::command_counter_count());
+        assert!(numbers::command_counter_count() * 2 <= COMMAND_SET_WORDS * 64, "{}", numbers::command_counter_count());
     }
 
     #[test]
     fn names_lead_to_the_counters_of_their_commands() {
-        let names: Vec<(usize, String)> = table::counter_names().collect();
+        let names: Vec<(usize, String)> = numbers::counter_names().collect();
         for (slot, name) in names {
             let found = ResolvedCommand::find(&name.to_uppercase()).unwrap_or_else(|| panic!("{name}"));
             assert_eq!(usize::from(found.slot), slot, "{name}");

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use constant_time_eq::constant_time_eq_32;
 use rondache_protocol::command::CommandSpec;
-use rondache_request::args::Args;
+use rondache_vocabulary::arguments::Arguments;
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -110,7 +110,7 @@ impl User {
 
     /// Quickly allows a call with one key. `false` is not a denial: [`User::check`] must then decide.
     #[inline(always)]
-    pub fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &Args<'_>) -> bool {
+    pub fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &impl Arguments) -> bool {
         self.root.allows_fast_path(index, spec, args)
     }
 

@@ -1,15 +1,12 @@
 //! Metrics of the cluster, as this node sees it.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-};
+use std::{collections::BTreeMap, fmt};
 
-use rondache_node::peers::{
+use rondache_peers::{
     Cluster,
-    status::{ClusterStatus, MemberState},
+    status::{GossipCount, ReplicationCount},
 };
+use rondache_status::{ClusterStatus, MemberState};
 
 use crate::exposition::MetricsWriter;
 
@@ -50,53 +47,42 @@ pub(crate) fn write(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Res
 pub(crate) fn write_cluster_counters(out: &mut MetricsWriter, cluster: &Cluster) -> fmt::Result {
     let (gossip, copies) = (&cluster.gossip_stats, &cluster.replication_stats);
     let datagrams = [
-        ("sent", &gossip.datagrams_sent),
-        ("received", &gossip.datagrams_received),
-        ("refused", &gossip.datagrams_refused),
-        ("senseless", &gossip.datagrams_malformed),
+        ("sent", gossip.get(GossipCount::DatagramsSent)),
+        ("received", gossip.get(GossipCount::DatagramsReceived)),
+        ("refused", gossip.get(GossipCount::DatagramsRefused)),
+        ("senseless", gossip.get(GossipCount::DatagramsMalformed)),
     ];
-    out.counters("gossip_datagrams", "Datagrams of gossip.", "what", datagrams.map(load_labeled_counter))?;
-    out.counter("gossip_sent_bytes", "Bytes of datagrams sent.", gossip.bytes_sent.load(Relaxed))?;
-    let zones = [("same_zone", &gossip.bytes_in_zone), ("other_zone", &gossip.bytes_to_other_zones)];
-    out.counters(
-        "bus_sent_bytes",
-        "Bytes sent to other nodes by TCP, before encryption.",
-        "to",
-        zones.map(load_labeled_counter),
-    )?;
-    out.counter("gossip_refuted_deaths", "False news of this node's death.", gossip.refuted_deaths.load(Relaxed))?;
-    let dropped = gossip.control_dropped.load(Relaxed);
+    out.counters("gossip_datagrams", "Datagrams of gossip.", "what", datagrams)?;
+    out.counter("gossip_sent_bytes", "Bytes of datagrams sent.", gossip.get(GossipCount::BytesSent))?;
+    let zones = [
+        ("same_zone", gossip.get(GossipCount::BytesInZone)),
+        ("other_zone", gossip.get(GossipCount::BytesToOtherZones)),
+    ];
+    out.counters("bus_sent_bytes", "Bytes sent to other nodes by TCP, before encryption.", "to", zones)?;
+    out.counter("gossip_refuted_deaths", "False news of this node's death.", gossip.get(GossipCount::RefutedDeaths))?;
+    let dropped = gossip.get(GossipCount::ControlDropped);
     out.counter("cluster_messages_dropped", "Messages dropped because the cluster layer was behind.", dropped)?;
     let fates = [
-        ("begun", &copies.copies_begun),
-        ("synced", &copies.copies_synced),
-        ("lost", &copies.copies_lost),
-        ("diverged", &copies.diverged),
+        ("begun", copies.get(ReplicationCount::CopiesBegun)),
+        ("synced", copies.get(ReplicationCount::CopiesSynced)),
+        ("lost", copies.get(ReplicationCount::CopiesLost)),
+        ("diverged", copies.get(ReplicationCount::Diverged)),
     ];
-    out.counters(
-        "replication_copies",
-        "Copies of slots, by what became of them.",
-        "what",
-        fates.map(load_labeled_counter),
+    out.counters("replication_copies", "Copies of slots, by what became of them.", "what", fates)?;
+    out.counter(
+        "replication_copied_bytes",
+        "Bytes of slots that were copied.",
+        copies.get(ReplicationCount::CopiedBytes),
     )?;
-    out.counter("replication_copied_bytes", "Bytes of slots that were copied.", copies.copied_bytes.load(Relaxed))?;
-    let outdated = copies.outdated_keys.load(Relaxed);
+    let outdated = copies.get(ReplicationCount::OutdatedKeys);
     out.counter(
         "outdated_keys",
         "Keys that were deleted because the other side of a partition changed them.",
         outdated,
     )?;
-    let effects = [("applied", &copies.applied), ("refused", &copies.refused)];
-    out.counters(
-        "replication_effects",
-        "Effects of other owners that came here.",
-        "what",
-        effects.map(load_labeled_counter),
-    )
-}
-
-fn load_labeled_counter<'a>((name, count): (&'a str, &AtomicU64)) -> (&'a str, u64) {
-    (name, count.load(Relaxed))
+    let effects =
+        [("applied", copies.get(ReplicationCount::Applied)), ("refused", copies.get(ReplicationCount::Refused))];
+    out.counters("replication_effects", "Effects of other owners that came here.", "what", effects)
 }
 
 fn write_slot_and_member_gauges(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Result {
@@ -104,7 +90,7 @@ fn write_slot_and_member_gauges(out: &mut MetricsWriter, status: &ClusterStatus)
     out.gauge("cluster_slots_owned", "Slots that the node owns.", me.slots_owned)?;
     out.gauge("cluster_slots_planned", "Slots that the placement gives the node.", me.slots_planned)?;
     out.gauge("cluster_slots_copied", "Slots that the node replicates.", me.slots_copied)?;
-    let known = |of: fn(&rondache_node::peers::status::MemberStatus) -> Option<f64>| {
+    let known = |of: fn(&rondache_status::MemberStatus) -> Option<f64>| {
         // Keep one value per name: members may share a name, but each time series needs unique labels.
         status
             .members

@@ -7,12 +7,7 @@ mod exposition;
 mod host;
 mod metrics;
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
     Extension, Json, Router,
@@ -27,7 +22,8 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use rondache_node::{Node, peers::bus::handshakes::HandshakeLimiter};
+use rondache_node::Node;
+use rondache_peers::bus::handshakes::HandshakeLimiter;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -162,7 +158,7 @@ async fn serve_readyz(State(node): State<Arc<Node>>) -> (StatusCode, &'static st
     } else if node.progress.stall_duration().is_some() {
         (StatusCode::SERVICE_UNAVAILABLE, "stalled: a worker makes no progress\n")
     } else if node.cluster.control.is_leaving() || node.shutdown.is_cancelled() {
-        node.cluster.control.readyz_refusals.fetch_add(1, Relaxed);
+        node.cluster.control.count_readyz_refusal();
         (StatusCode::SERVICE_UNAVAILABLE, "leaving\n")
     } else if node.snapshots.is_loading() {
         (StatusCode::SERVICE_UNAVAILABLE, "loading a snapshot\n")

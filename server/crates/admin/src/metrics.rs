@@ -1,15 +1,12 @@
 //! Metrics of this node: commands, keys, memory, connections.
 
-use std::{fmt, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{fmt, time::Duration};
 
+use rondache_advice::{Advice, Scenario};
 use rondache_config::shield::show_prefix;
-use rondache_node::{
-    Node,
-    advice::{Advice, Scenario},
-    peers::{status::ClusterStatus, survey::RecentTraffic},
-    report::stats::WorkerStats,
-};
+use rondache_node::{Node, report::stats::WorkerStats};
 use rondache_request::table;
+use rondache_status::{ClusterStatus, survey::RecentTraffic};
 use rondache_store::shield::{rules::Rule, tally::Report};
 use rondache_system::{clock, os};
 
@@ -102,8 +99,8 @@ fn write_traffic_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     let sum = |of: fn(&WorkerStats) -> u64| node.stats.sum(of);
     out.counter("received_bytes", "Bytes received from clients.", sum(|worker| worker.bytes_in.get()))?;
     out.counter("sent_bytes", "Bytes sent to clients.", sum(|worker| worker.bytes_out.get()))?;
-    out.counter("connections", "Connections accepted.", node.stats.connections.load(Relaxed))?;
-    let refused = node.stats.connections_refused.load(Relaxed);
+    out.counter("connections", "Connections accepted.", node.stats.connections())?;
+    let refused = node.stats.connections_refused();
     out.counter("connections_refused", "Connections refused.", refused)?;
     out.gauge("clients", "Connections open.", node.clients.len())?;
     out.gauge("clients_blocked", "Clients that wait for keys.", node.blocked_clients())
@@ -123,11 +120,7 @@ fn write_memory_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     let (savings, compaction) = (node.store.savings(), &node.memory.compaction);
     out.gauge("compressed_values", "Values that are compressed, those of replicas included.", savings.values)?;
     out.gauge("compression_saved_bytes", "The bytes that those values would need more.", savings.saved_bytes())?;
-    out.counter(
-        "defrag_moved_blocks",
-        "Blocks moved out of partly empty pages.",
-        compaction.moved_blocks.load(Relaxed),
-    )?;
+    out.counter("defrag_moved_blocks", "Blocks moved out of partly empty pages.", compaction.moved_blocks())?;
     out.gauge("memory_max_bytes", "maxmemory; 0: no limit.", settings.maxmemory_bytes)
 }
 

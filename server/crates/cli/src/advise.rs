@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use rondache_node::advice::{Advice, KeyFamilyStats, ScenarioSize, format_bytes, format_count, format_percent};
+use rondache_advice::{Advice, KeyFamilyStats, ScenarioSize, format_bytes, format_count, format_percent};
 
 use crate::{
     Target,

@@ -11,12 +11,12 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use rondache_node::peers::status::ClusterStatus;
 use rondache_protocol::resp::{
     client::push_request,
     decoder::{DecodeError, ReplyDecoder},
     value::Value,
 };
+use rondache_status::ClusterStatus;
 use tokio_rustls::rustls::{
     ClientConfig, ClientConnection, RootCertStore, StreamOwned,
     crypto::ring,

@@ -1,6 +1,6 @@
 //! `rondache doctor`: checks a cluster, and prints each problem with its remedy.
 //!
-//! Three kinds of checks: what each member has found itself (`rondache_node::peers::problems`), whether the members'
+//! Three kinds of checks: what each member has found itself (`rondache_status::problems`), whether the members'
 //! ports can be reached from here, and what follows from comparing the members' statuses.
 
 use std::{
@@ -11,10 +11,9 @@ use std::{
     time::Duration,
 };
 
-use rondache_node::peers::{
-    obstacles,
-    problems::{Problem, diagnose_cluster, problem},
-    status::{ClusterStatus, MemberState, MemberStatus},
+use rondache_status::{
+    ClusterStatus, MemberState, MemberStatus,
+    problems::{Problem, can_add_node_text, diagnose_cluster, problem},
 };
 
 use crate::{
@@ -70,7 +69,7 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     }
     hints.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "\nnote: {what}\n  → {remedy}"));
     if let Some(obstacles) = status.obstacles.as_ref().filter(|_| !status.is_searching_for_cluster()) {
-        let _ = writeln!(text, "\n{}", obstacles::can_add_node_text(obstacles));
+        let _ = writeln!(text, "\n{}", can_add_node_text(obstacles));
         obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));
         text.push('\n');
     }

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_node::peers::status::MemberStatus;
+use rondache_status::MemberStatus;
 
 use crate::{
     Target,

@@ -4,8 +4,8 @@ use std::{array, collections::BTreeSet, fmt::Write as _, ops::Range};
 
 use rondache_cluster::member::WEIGHT_ONE;
 use rondache_config::sizes::human_size;
-use rondache_node::peers::status::{ClusterStatus, MemberState, MemberStatus, Rebalancing};
 use rondache_protocol::slot::SLOTS;
+use rondache_status::{ClusterStatus, MemberState, MemberStatus, Rebalancing};
 
 use crate::client::ClientError;
 
@@ -215,7 +215,7 @@ pub(crate) fn format_duration(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use rondache_node::peers::status::{HitsAndMisses, three_nodes};
+    use rondache_status::{HitsAndMisses, three_nodes};
 
     use super::*;
 

@@ -4,10 +4,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use hashbrown::{HashMap, HashSet};
 use rondache_protocol::bus::identity::{Identity, NodeId};
+pub use rondache_vocabulary::WEIGHT_ONE;
 use serde::{Deserialize, Serialize};
-
-/// The value of [`MemberInfo::weight`] for a weight of 1. Weights are stored in hundredths.
-pub const WEIGHT_ONE: u32 = 100;
 
 /// A node's addresses, as others reach them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use rondache_protocol::{
     bus::hello::{Refusal, VERSIONS},
     slot::WholeDatabases,
 };
-use rondache_store::replicate::recent::Retention;
+use rondache_vocabulary::options::Retention;
 
 use crate::{secret_file::SecretFile, settings::Settings};
 

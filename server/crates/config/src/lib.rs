@@ -16,8 +16,9 @@ pub mod rewrite;
 pub mod secret_file;
 pub mod settings;
 pub mod shield;
-pub mod sizes;
 pub mod source;
 pub mod tls;
+
+pub use rondache_vocabulary::sizes;
 
 pub use self::source::ConfigError;

@@ -9,11 +9,10 @@ use std::{
 
 use rondache_acl::rules::absent::is_unsupported_name;
 use rondache_protocol::resp::inline::split_words;
-use rondache_store::{DATABASES, rdb::Format, util::glob};
+use rondache_vocabulary::{DATABASES, glob, options::Format};
 
 use crate::{
-    parameters,
-    parameters::Parameter,
+    parameters::{self, Parameter},
     settings::{EvictionPolicy, RedisCompat, Settings},
     source::{ConfigError, RawSetting, SettingSource, most_similar_name},
 };

@@ -15,9 +15,10 @@ use std::{
 use parking_lot::Mutex;
 use rondache_acl::users::{Users, UsersError};
 use rondache_protocol::command;
-use rondache_store::{
-    evict::kept::EvictionExemptions, keyspace::AccessPolicy, observer::EventClass, rdb, shield::rules::Rules,
-    types::limits::EncodingLimits,
+use rondache_vocabulary::{
+    limits::EncodingLimits,
+    options::{AccessPolicy, EventClass, EvictionExemptions, Format, RestoreChecks},
+    shield::rules::Rules,
 };
 
 use crate::{cluster::ClusterSettings, secret_file::SecretFile, tls::TlsSettings};
@@ -240,7 +241,7 @@ pub struct Settings {
     /// `lazyfree-lazy-expire`: whether large expired keys are freed in the background.
     pub frees_expired_lazily: bool,
     /// The checks of RESTORE payloads, set by `rdb-version-check` and DEBUG SET-SKIP-CHECKSUM-VALIDATION.
-    pub payload_checks: rdb::RestoreChecks,
+    pub payload_checks: RestoreChecks,
     /// `hll-sparse-max-bytes`
     pub hll_sparse_bytes_max: usize,
     /// Thresholds of the compact encodings.
@@ -289,7 +290,7 @@ pub struct ProcessSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedisCompat {
     /// Whether snapshots encode hashes with field TTLs in the format of Redis or of Valkey.
-    pub format: rdb::Format,
+    pub format: Format,
     /// The directives that have no meaning here.
     pub ignored: Vec<String>,
     /// `rename-command`: the index of each command, and its new name. An empty name disables the command.
@@ -443,7 +444,7 @@ impl Default for Settings {
             compresses: true,
             keep: EvictionExemptions::default(),
             frees_expired_lazily: true,
-            payload_checks: rdb::RestoreChecks::ALL,
+            payload_checks: RestoreChecks::ALL,
             hll_sparse_bytes_max: 3000,
             encoding: EncodingLimits::default(),
             cluster: ClusterSettings::default(),

@@ -3,10 +3,7 @@
 use std::sync::OnceLock;
 
 use rondache_protocol::resp::request::ArgRange;
-use rondache_store::{
-    string::{SharedString, StringRef},
-    util::number,
-};
+use rondache_vocabulary::{arguments::Arguments, number, string::SharedString};
 
 use crate::error::CommandError;
 
@@ -39,7 +36,7 @@ impl LongArg {
         let mut pieces = self.string.pieces();
         match (pieces.next(), pieces.next()) {
             (Some(only), None) => only,
-            _ => self.joined.get_or_init(|| StringRef::Long(&self.string).joined().into()),
+            _ => self.joined.get_or_init(|| self.string.pieces().collect::<Vec<_>>().concat().into()),
         }
     }
 }
@@ -50,6 +47,18 @@ pub struct Args<'a> {
     buf: &'a [u8],
     ranges: &'a [ArgRange],
     long: Option<&'a LongArg>,
+}
+
+impl Arguments for Args<'_> {
+    #[inline]
+    fn len(&self) -> usize {
+        Args::len(self)
+    }
+
+    #[inline]
+    fn get(&self, index: usize) -> &[u8] {
+        Args::get(self, index)
+    }
 }
 
 impl<'a> Args<'a> {

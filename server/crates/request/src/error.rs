@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use rondache_store::{object::WrongType, rdb::RestoreError, types::hyperloglog::HllError, util::lcs::LcsError};
+use rondache_vocabulary::errors::{HllError, LcsError, RestoreError, WrongType};
 
 /// Why a command failed. The text starts with the error's code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

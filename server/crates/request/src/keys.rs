@@ -4,7 +4,7 @@ use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread, for_each_key},
     slot::{Database, SLOTS},
 };
-use rondache_store::{DATABASES, SHARDS};
+use rondache_vocabulary::{DATABASES, SHARDS};
 
 use crate::{args::Args, error::CommandError};
 

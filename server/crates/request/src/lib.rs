@@ -8,9 +8,11 @@
 //! | [`timeout`] | the timeout of a blocking command |
 //! | [`encode`] | requests as bytes, for other nodes |
 //! | [`error`] | errors of commands |
+//! | [`busy`] | the errors that a running script or function causes |
 //! | [`failure`] | the errors that a client gets if no owner replied |
 
 pub mod args;
+pub mod busy;
 pub mod encode;
 pub mod error;
 pub mod failure;

@@ -6,7 +6,7 @@ use rondache_protocol::{
     command::{CommandSpec, TimeoutArg},
     resp::writer::ReplyWriter,
 };
-use rondache_store::util::number;
+use rondache_vocabulary::number;
 
 use crate::{
     args::Args,

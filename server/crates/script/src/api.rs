@@ -5,13 +5,13 @@ use std::{cell::RefCell, rc::Rc};
 use mlua::{Lua, MultiValue, Table, Value};
 use rondache_protocol::resp::{request::ArgRange, writer::RespVersion};
 use rondache_request::{REDIS_VERSION, args::Args};
-use rondache_store::util::number::write_f64;
+use rondache_vocabulary::number::write_f64;
 
 use crate::{
     convert::{ReplyFieldNames, ReplyReader},
-    functions, host,
+    functions,
     host::{
-        Budget, CallbackResult, Failure, SEARCHED_STACK_FRAMES_MAX, available_memory, create_raising_function,
+        self, Budget, CallbackResult, Failure, SEARCHED_STACK_FRAMES_MAX, available_memory, create_raising_function,
         create_redis_api_function, return_one, script_source_location, with_host,
     },
     json, msgpack, numbers, structs,

@@ -17,41 +17,12 @@ use std::{
 
 use parking_lot::Mutex;
 use rondache_protocol::command::Flags;
+pub use rondache_request::busy::Kind;
 use rondache_request::{args::OwnedArgs, error::CommandError};
-use serde::{Deserialize, Serialize};
 
 /// SCRIPT KILL or FUNCTION KILL at another node arrives here twice: as a control message, and as a forwarded command.
 /// So the command may find the script already killed. It still replies OK if that kill was at most this long ago.
 const KILL_COMMAND_LAG_MAX: Duration = Duration::from_secs(5);
-
-/// A script or a function.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
-    /// A script: SCRIPT KILL ends it.
-    Script,
-    /// A function: FUNCTION KILL ends it.
-    Function,
-}
-
-impl Kind {
-    /// The `BUSY` error for commands that would have to wait for the script or function.
-    pub const fn busy_error(self) -> CommandError {
-        CommandError::coded(match self {
-            Self::Script => "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
-            Self::Function => {
-                "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
-            }
-        })
-    }
-
-    /// The error that the caller of a killed script or function gets.
-    pub const fn killed_message(self) -> &'static str {
-        match self {
-            Self::Script => "ERR Script killed by user with SCRIPT KILL.",
-            Self::Function => "ERR Script killed by user with FUNCTION KILL.",
-        }
-    }
-}
 
 /// A script that has run for too long.
 #[derive(Debug)]

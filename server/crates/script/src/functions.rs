@@ -15,7 +15,7 @@ use std::{
 use mlua::{Function, Lua, MultiValue, Value};
 use parking_lot::Mutex;
 use rondache_request::error::CommandError;
-use rondache_store::types::hashing::KeyedMap;
+use rondache_vocabulary::hashing::KeyedMap;
 
 use crate::{
     engine::Engine,

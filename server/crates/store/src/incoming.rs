@@ -34,7 +34,7 @@ impl IncomingString {
         let mut rest = &bytes[..len];
         while !rest.is_empty() {
             self.make_room();
-            for piece in &mut self.string.pieces {
+            for piece in self.string.pieces_mut() {
                 let (now, later) = rest.split_at(rest.len().min(piece.capacity() - piece.len()));
                 piece.extend_from_slice(now);
                 self.missing -= now.len();
@@ -68,7 +68,7 @@ impl IncomingString {
     /// Reserves as much free space as has been received so far (128 KiB at first), or enough for the rest of the
     /// string.
     fn make_room(&mut self) {
-        let pieces = &mut self.string.pieces;
+        let pieces = self.string.pieces_mut();
         let ahead = pieces.iter().map(Vec::len).sum::<usize>().max(PREALLOCATED_LEN);
         let mut room = pieces.iter().map(|piece| piece.capacity() - piece.len()).sum::<usize>();
         while room < ahead && room < self.missing {
@@ -84,7 +84,7 @@ impl IncomingString {
         self.make_room();
         let mut slices: SmallVec<[MaybeUninitSlice<'_>; 8]> = SmallVec::new();
         let mut room = 0;
-        for piece in &mut self.string.pieces {
+        for piece in self.string.pieces_mut() {
             let spare = piece.spare_capacity_mut();
             let len = spare.len().min(self.missing - room);
             if len > 0 {
@@ -103,7 +103,7 @@ impl IncomingString {
         drop(slices);
         let mut left = received.min(self.missing);
         self.missing -= left;
-        for piece in &mut self.string.pieces {
+        for piece in self.string.pieces_mut() {
             let len = left.min(piece.capacity() - piece.len());
             // SAFETY: the kernel has filled the slices in order with `received` bytes. The first slices are the pieces'
             // spare capacity, in the same order as here.

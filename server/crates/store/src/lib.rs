@@ -33,7 +33,6 @@ pub mod sample;
 pub mod scan;
 pub(crate) mod shard;
 pub mod shield;
-pub(crate) mod size_class;
 pub mod slots;
 pub mod snapshot;
 pub(crate) mod stampedes;
@@ -49,6 +48,8 @@ use std::sync::{
 };
 
 use rondache_protocol::slot::{Database, WholeDatabases};
+use rondache_vocabulary::size_class;
+pub use rondache_vocabulary::{DATABASES, SHARDS};
 
 use self::{
     databases::Flushed,
@@ -57,12 +58,8 @@ use self::{
     table::TablePrefetchHint,
 };
 
-/// Shards of a store. A power of two that divides the number of slots.
-pub const SHARDS: usize = 1024;
 /// Slots that share a shard.
 pub(crate) const SLOTS_PER_SHARD: usize = rondache_protocol::slot::SLOTS as usize / SHARDS;
-/// The number of databases that SELECT accepts.
-pub const DATABASES: usize = 16;
 
 /// A callback that frees removed keys in the background, so that no client waits.
 pub type Disposer = Box<dyn Fn(Flushed) + Send + Sync>;

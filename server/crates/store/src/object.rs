@@ -1,5 +1,7 @@
 //! Collections, and the types of values.
 
+pub use rondache_vocabulary::errors::WrongType;
+
 use crate::types::{
     flat::{FlatForm, Flatten},
     hash::Hash,
@@ -58,11 +60,6 @@ impl Kind {
         }
     }
 }
-
-/// The key holds another type than the command needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
-pub struct WrongType;
 
 /// A collection type that an entry can hold.
 pub trait CollectionType: Default {

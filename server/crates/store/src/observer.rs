@@ -2,46 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bitflags::bitflags;
-
-bitflags! {
-    /// Classes of keyspace events, as [`notify-keyspace-events`](https://valkey.io/topics/notifications/) names them.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct EventClass: u32 {
-        /// `K`: publish to `__keyspace@<db>__:<key>`.
-        const KEYSPACE = 1 << 0;
-        /// `E`: publish to `__keyevent@<db>__:<event>`.
-        const KEYEVENT = 1 << 1;
-        /// `g`: commands that are not specific to a type, such as DEL, EXPIRE, RENAME.
-        const GENERIC = 1 << 2;
-        /// `$`: strings.
-        const STRING = 1 << 3;
-        /// `l`: lists.
-        const LIST = 1 << 4;
-        /// `s`: sets.
-        const SET = 1 << 5;
-        /// `h`: hashes.
-        const HASH = 1 << 6;
-        /// `z`: sorted sets.
-        const ZSET = 1 << 7;
-        /// `x`: keys that expired.
-        const EXPIRED = 1 << 8;
-        /// `e`: keys evicted for memory.
-        const EVICTED = 1 << 9;
-        /// `t`: streams.
-        const STREAM = 1 << 10;
-        /// `m`: reads of missing keys. Not part of `A`.
-        const KEY_MISS = 1 << 11;
-        /// `d`: modules.
-        const MODULE = 1 << 12;
-        /// `n`: new keys. Not part of `A`.
-        const NEW = 1 << 13;
-        /// `A`: all classes except `m` and `n`.
-        const ALL = Self::GENERIC.bits() | Self::STRING.bits() | Self::LIST.bits() | Self::SET.bits()
-            | Self::HASH.bits() | Self::ZSET.bits() | Self::EXPIRED.bits() | Self::EVICTED.bits()
-            | Self::STREAM.bits() | Self::MODULE.bits();
-    }
-}
+pub use rondache_vocabulary::options::EventClass;
 
 /// The events that an observer wants.
 ///

@@ -4,6 +4,7 @@
 pub mod clock;
 pub mod disk;
 pub mod limits;
+pub mod log_limit;
 pub mod os;
 pub mod secret;
 pub mod socket;

@@ -19,19 +19,15 @@ use rondache_cluster::{
 };
 use rondache_commands::executor::{execute::ThreadResources, harness::run_on};
 use rondache_config::{cluster::ClusterSettings, settings::Settings};
-use rondache_node::{
-    Node,
-    peers::{
-        bus::{control::Control, credentials::ClusterFacts},
-        routing::{PeerIndex, guard::HEARTBEAT_INTERVAL_MS},
-        saved::{self, ClusterFile, SavedCluster},
-        thread::{
-            net::{JoinedAs, JoinedCluster},
-            seeds::BootstrapDecider,
-        },
+use rondache_node::{Node, session::Session, state::activity::IDLE_ROUND_MS};
+use rondache_peers::{
+    bus::{control::Control, credentials::ClusterFacts},
+    routing::{PeerIndex, guard::HEARTBEAT_INTERVAL_MS},
+    saved::{self, ClusterFile, SavedCluster},
+    thread::{
+        net::{JoinedAs, JoinedCluster},
+        seeds::BootstrapDecider,
     },
-    session::Session,
-    state::activity::IDLE_ROUND_MS,
 };
 use rondache_protocol::{
     bus::{
@@ -40,6 +36,18 @@ use rondache_protocol::{
     },
     resp::value::Value,
     slot::WholeDatabases,
+};
+use rondache_runtime::{
+    lifecycle::{
+        member::coordination::{Coordination, Output, TICK},
+        snapshots::files::LastRunFiles,
+    },
+    remote::{
+        owner::LinkServer,
+        socket::{self, for_each_complete_frame},
+        worker::Worker,
+    },
+    replication::{Replication, ReplicationReceivers, mover::Mover},
 };
 use rondache_store::{
     evict::Scope,
@@ -51,14 +59,6 @@ use rondache_system::clock;
 
 use self::streams::Streams;
 use super::{clients::parse_replies, world::Options};
-use rondache_runtime::{
-    lifecycle::{
-        member::coordination::{Coordination, Output, TICK},
-        snapshots::files::LastRunFiles,
-    },
-    remote::{owner::LinkServer, socket, socket::for_each_complete_frame, worker::Worker},
-    replication::{Replication, ReplicationReceivers, mover::Mover},
-};
 
 /// The seed of the cluster's key hashes, which its first node would choose at random.
 const HASH_SEED: u64 = 7;

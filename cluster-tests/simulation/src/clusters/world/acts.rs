@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_node::peers::thread::net::JoinedAs;
+use rondache_peers::thread::net::JoinedAs;
 
 use super::{Host, World};
 use crate::clusters::node::SimNode;

@@ -1,7 +1,7 @@
 //! Carries messages and bytes between the hosts.
 
 use rondache_cluster::{member::MemberInfo, membership::exchange::MemberRecord, simulation::TrafficKind};
-use rondache_node::peers::{
+use rondache_peers::{
     bus::control::Control,
     thread::{net::JoinedAs, seeds::SeedProbeResult},
 };
@@ -259,5 +259,5 @@ impl World {
 /// Whether the joining node supports this member's cluster version.
 fn joiner_supports_cluster_version(node: &SimNode, joiner: &MemberInfo) -> bool {
     let version = node.node.settings.load().cluster.version;
-    version == 0 || rondache_node::peers::version::check_compatible(version, joiner.protocol).is_ok()
+    version == 0 || rondache_peers::version::check_compatible(version, joiner.protocol).is_ok()
 }

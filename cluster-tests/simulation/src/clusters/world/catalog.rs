@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use rondache_node::peers::catalog::Catalog;
+use rondache_peers::catalog::Catalog;
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 
 use super::World;

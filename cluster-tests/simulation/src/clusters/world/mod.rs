@@ -20,10 +20,10 @@ use rondache_cluster::{
     simulation::{Network, is_trace_enabled},
 };
 use rondache_config::cluster::{PartitionPolicy, ReadFrom};
-use rondache_node::peers::bus::control::Control;
+use rondache_peers::bus::control::Control;
 use rondache_protocol::bus::{codec, identity::Identity};
 use rondache_system::{
-    clock::{simulated, simulated::Times},
+    clock::simulated::{self, Times},
     disk::simulated::{MemoryDisk, mount},
 };
 use tokio::{runtime::Runtime, time::advance};

@@ -1,7 +1,6 @@
 //! An operator who upgrades the nodes, rolls back, upgrades them again, and lets the cluster version rise.
 
-use std::sync::atomic::Ordering::Relaxed;
-
+use rondache_peers::status::ReplicationCount;
 use rondache_protocol::bus::hello::VERSIONS;
 
 use super::{CoveragePoint, World};
@@ -61,7 +60,7 @@ impl World {
 
     /// Ends a node by a leave or a crash, and restarts it as a release that supports the cluster versions `program`.
     fn restart_with_program(&mut self, host: usize, program: (u16, u16)) {
-        if self.nodes().any(|(_, node)| node.replication.stats.diverged.load(Relaxed) > 0) {
+        if self.nodes().any(|(_, node)| node.replication.stats.get(ReplicationCount::Diverged) > 0) {
             self.fail("a replica has not understood an effect");
         }
         if self.active_hosts().len() > 3 && self.random.bool() {

@@ -1,11 +1,9 @@
 //! The invariants of a simulated cluster, and the conditions for a settled one.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering::Relaxed,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_cluster::{coordinator::placement::Placement, table::Row};
+use rondache_peers::status::ReplicationCount;
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use rondache_store::replicate::testing::slot_key_digests;
 
@@ -70,8 +68,8 @@ impl World {
             [
                 (CoveragePoint::Failover, failovers.firm + failovers.provisional),
                 (CoveragePoint::EmptyBeginning, failovers.cold),
-                (CoveragePoint::Outdated, node.replication.stats.outdated_keys.load(Relaxed)),
-                (CoveragePoint::Restored, node.node.snapshots.state.lock().loaded_keys),
+                (CoveragePoint::Outdated, node.replication.stats.get(ReplicationCount::OutdatedKeys)),
+                (CoveragePoint::Restored, node.node.snapshots.state().loaded_keys),
                 (CoveragePoint::Eviction, node.node.stats.sum(|stats| stats.evicted.get())),
                 (CoveragePoint::MergedRead, node.node.stats.sum(|stats| stats.merged_reads.get())),
             ]

@@ -3,13 +3,8 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
-use rondache_node::{
-    advice::{Severity, format_count},
-    peers::{
-        status::{ClusterStatus, MemberState},
-        survey::RecentTraffic,
-    },
-};
+use rondache_advice::{Severity, format_count};
+use rondache_status::{ClusterStatus, MemberState, survey::RecentTraffic};
 use serde::Serialize;
 
 /// One hour of points, at one point every five seconds.

@@ -13,18 +13,17 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
+use rondache_advice::{Advice, Severity};
 use rondache_node::{
     Node,
-    advice::{Advice, Severity},
-    peers::{
-        obstacles, problems,
-        problems::Problem,
-        status::{ClusterStatus, MemberState, MemberStatus},
-        survey::RuleCounts,
-    },
     state::survey::{GatheredDetails, may_read, may_read_slow_log},
 };
 use rondache_protocol::slot::SLOTS;
+use rondache_status::{
+    ClusterStatus, MemberState, MemberStatus,
+    problems::{self, Problem},
+    survey::RuleCounts,
+};
 use rondache_store::DATABASES;
 use rondache_system::clock;
 use serde_json::{Value, json};
@@ -193,7 +192,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
         "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
         "replicas": status.replicas, "health": { "level": level, "sentence": sentence }, "problems": problems,
-        "growth": status.obstacles.as_ref().map(|all| json!({ "answer": obstacles::can_add_node_text(all), "obstacles": all })),
+        "growth": status.obstacles.as_ref().map(|all| json!({ "answer": problems::can_add_node_text(all), "obstacles": all })),
         "members": Vec::from_iter(members), "owners": owners, "moving": moving,
         "history": *history.points.lock(), "events": *history.events.lock(),
     }))

@@ -9,11 +9,9 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use rondache_protocol::bus::identity::Identity;
+pub use rondache_vocabulary::WEIGHT_MAX;
 
 use crate::member::{MemberInfo, WEIGHT_ONE};
-
-/// The largest weight.
-pub const WEIGHT_MAX: u32 = 100 * WEIGHT_ONE;
 
 fn can_hold_slots(member: &MemberInfo) -> bool {
     member.weight > 0 && !member.is_leaving

@@ -15,17 +15,13 @@ use std::{
 };
 
 use rondache_protocol::bus::identity::Identity;
+pub(crate) use rondache_vocabulary::HOLDERS_MAX;
+pub use rondache_vocabulary::REPLICAS_MAX;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use self::exchange::{DIGEST_RANGE_COUNT, Digests, RowBatch};
 use crate::interned::Interned;
-
-/// The largest number of nodes in a row. While a slot moves to other nodes, its row needs room for both the new
-/// replicas and the old ones.
-pub(crate) const HOLDERS_MAX: usize = 8;
-/// The largest number of replicas of a slot: all nodes of a full row but the owner.
-pub const REPLICAS_MAX: usize = HOLDERS_MAX - 1;
 
 /// The strength of a claim to a slot. The greater claim wins. The fields are compared in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

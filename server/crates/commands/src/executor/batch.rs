@@ -8,7 +8,6 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
@@ -583,7 +582,7 @@ impl Runner {
         mut mode: BatchMode<'_>,
     ) -> BatchEnd {
         let now_ms = clock::unix_ms();
-        session.client.active_ms.store(now_ms, Relaxed);
+        session.client.note_activity(now_ms);
         let (settings, caller) = (&*self.settings, session.caller);
         let keeps_replies = caller.is_node() || node.cluster.routing.is_clustered();
         let options = Options {

@@ -15,10 +15,10 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use rondache_clients::hub::tracking::LOCAL_ORIGIN_ID;
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
-    clients::hub::tracking::LOCAL_ORIGIN_ID,
     session::{ReplyMode, Session, caller::Caller},
     state::blocked::{BlockedCommand, BlockedHandle, BlockedReply},
 };
@@ -32,8 +32,7 @@ use rondache_system::clock;
 
 use super::execute::{Executor, ThreadResources};
 use crate::handlers::{
-    ctx,
-    ctx::{BlockSpec, Command},
+    ctx::{self, BlockSpec, Command},
     registry,
 };
 

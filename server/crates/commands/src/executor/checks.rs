@@ -2,13 +2,11 @@
 //! checks permissions.
 
 use rondache_acl::{call::Call, log::Context};
-use rondache_node::{
-    peers::obstacles::ObstacleCause,
-    session::{
-        Session,
-        transaction::{Transaction, end},
-    },
+use rondache_node::session::{
+    Session,
+    transaction::{Transaction, end},
 };
+use rondache_peers::obstacles::ObstacleCause;
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags},
     slot::Database,
@@ -161,7 +159,7 @@ impl Executor<'_, '_> {
         self.node.memory.check_value_fits(len, len)?;
         Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
         {
-            let mut facts = session.client.facts.lock();
+            let mut facts = session.client.facts();
             (facts.queued, facts.queued_bytes) = (Some(transaction.len()), transaction.bytes());
         }
         let reply_from = out.len();

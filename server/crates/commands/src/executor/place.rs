@@ -1,6 +1,7 @@
 //! Decides which node executes a command: this node, the owner of the command's slot, or several nodes.
 
-use rondache_node::{peers::obstacles::ObstacleCause, session::Session};
+use rondache_node::session::Session;
+use rondache_peers::obstacles::ObstacleCause;
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread},
     slot::Database,

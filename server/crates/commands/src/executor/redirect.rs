@@ -11,7 +11,8 @@
 
 use std::net::SocketAddr;
 
-use rondache_node::{Node, peers::routing::Route, session::Session};
+use rondache_node::{Node, session::Session};
+use rondache_peers::routing::Route;
 use rondache_protocol::{
     command::{CommandSpec, Flags},
     slot::Database,
@@ -179,10 +180,8 @@ fn no_owner_error(node: &Node, slot: u16) -> CommandError {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use rondache_cluster::member::{Addrs, ClientAddrs};
-    use rondache_node::peers::routing::{Peer, Route};
+    use rondache_peers::routing::{Peer, Route};
     use rondache_protocol::{
         bus::identity::{Identity, NodeId},
         slot::slot_of,
@@ -227,7 +226,7 @@ mod tests {
     #[test]
     fn client_with_tls_is_redirected_to_the_port_with_tls() {
         let mut harness = harness_with_peer_owning("foo", false);
-        harness.node().clients.all()[0].uses_tls.store(true, Ordering::Relaxed);
+        harness.node().clients.all()[0].publish_uses_tls(true);
         assert_eq!(harness.run("GET foo"), "-MOVED 12182 127.0.0.1:8101|");
     }
 

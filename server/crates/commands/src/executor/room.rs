@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use rondache_config::settings::EvictionPolicy;
-use rondache_node::{Node, memory::budget::SMALL_BUFFER_BYTES_MAX};
+use rondache_memory::budget::SMALL_BUFFER_BYTES_MAX;
+use rondache_node::Node;
 use rondache_system::clock;
 
 use super::blocking::with_background_keyspace;

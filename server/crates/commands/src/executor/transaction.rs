@@ -1,13 +1,11 @@
 //! EXEC: runs the queued commands of a [`Transaction`] as one step.
 
 use rondache_acl::{call::Call, log::Context};
-use rondache_node::{
-    peers::obstacles::ObstacleCause,
-    session::{
-        ReplyMode, Session, Watch,
-        transaction::{Transaction, end},
-    },
+use rondache_node::session::{
+    ReplyMode, Session, Watch,
+    transaction::{Transaction, end},
 };
+use rondache_peers::obstacles::ObstacleCause;
 use rondache_protocol::{
     command::{Flags, index_of},
     slot::Database,

@@ -1,10 +1,9 @@
 //! The context of a command handler.
 
 use rondache_config::settings::Settings;
+use rondache_memory::budget::SMALL_BUFFER_BYTES_MAX;
 use rondache_node::{
     Node,
-    clients::client::Client,
-    memory::budget::SMALL_BUFFER_BYTES_MAX,
     report::stats::WorkerStats,
     session::{Session, caller::Caller},
 };
@@ -357,7 +356,7 @@ impl Ctx<'_, '_> {
             }
         });
         self.stats.count_call(counted_as);
-        Client::add_to_counter(&nested.session.client.commands, 1);
+        nested.session.client.count_command();
         if let Err(error) = &result {
             nested.reply.buf().truncate(reply_from);
             self.stats.count_failure(counted_as, error);

@@ -5,11 +5,8 @@
 
 use std::net::SocketAddr;
 
-use rondache_node::{
-    Node,
-    peers::sentinel::{MemberWithAddr, usable_members_master_first},
-    session::Session,
-};
+use rondache_node::{Node, session::Session};
+use rondache_peers::sentinel::{MemberWithAddr, usable_members_master_first};
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_request::{
     REDIS_VERSION,

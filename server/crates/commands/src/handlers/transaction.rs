@@ -59,7 +59,7 @@ fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         flags.push(watch.flag.clone());
         watch.keys.insert((db, Box::from(bytes)), was_live);
     }
-    ctx.session.client.facts.lock().watched = watch.keys.len();
+    ctx.session.client.facts().watched = watch.keys.len();
     ctx.reply.simple("OK");
     Ok(())
 }

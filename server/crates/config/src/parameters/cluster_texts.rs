@@ -2,9 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use rondache_cluster::{member::WEIGHT_ONE, placement::memory::WEIGHT_MAX};
 use rondache_protocol::{bus::secret::SECRET_LEN_MIN, slot::WholeDatabases};
-use rondache_store::DATABASES;
+use rondache_vocabulary::{DATABASES, WEIGHT_MAX, WEIGHT_ONE};
 
 use super::texts;
 use crate::{

@@ -231,11 +231,11 @@ pub struct Stats {
     /// The counters of events outside of a batch. The lock admits one writer at a time.
     background: Mutex<Option<Arc<CachePadded<WorkerStats>>>>,
     /// Accepted connections.
-    pub connections: AtomicU64,
+    connections: AtomicU64,
     /// Refused connections.
-    pub connections_refused: AtomicU64,
+    connections_refused: AtomicU64,
     /// Clients that were closed because of the size of their buffers.
-    pub clients_evicted: AtomicU64,
+    clients_evicted: AtomicU64,
 }
 
 impl Stats {
@@ -289,6 +289,36 @@ impl Stats {
     #[must_use]
     pub fn workers(&self) -> Vec<Arc<CachePadded<WorkerStats>>> {
         self.workers.lock().clone()
+    }
+
+    /// Counts an accepted connection.
+    pub fn count_connection(&self) {
+        self.connections.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a refused connection.
+    pub fn count_refused_connection(&self) {
+        self.connections_refused.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a client that was closed because of the size of its buffers.
+    pub fn count_evicted_client(&self) {
+        self.clients_evicted.fetch_add(1, Relaxed);
+    }
+
+    /// The accepted connections.
+    pub fn connections(&self) -> u64 {
+        self.connections.load(Relaxed)
+    }
+
+    /// The refused connections.
+    pub fn connections_refused(&self) -> u64 {
+        self.connections_refused.load(Relaxed)
+    }
+
+    /// The clients that were closed because of the size of their buffers.
+    pub fn clients_evicted(&self) -> u64 {
+        self.clients_evicted.load(Relaxed)
     }
 }
 

@@ -6,12 +6,12 @@ use rondache_acl::{
     user::{DEFAULT_USER, User},
     users::Users,
 };
+use rondache_clients::client::Client;
 
 use super::{
     Session,
     caller::{Caller, PortKind},
 };
-use crate::clients::client::Client;
 
 impl Session {
     /// The state of a client that has just connected. Its user is the default one, until it logs in.
@@ -36,7 +36,7 @@ impl Session {
     /// has the client's own session.
     #[must_use]
     pub fn stand_in_for_client(client: Arc<Client>, users: &Users) -> Self {
-        let name = client.facts.lock().user.clone();
+        let name = client.facts().user.clone();
         let mut session = Self::new(client, Caller::Client(PortKind::Main));
         session.log_in(&find_user_or_disabled(users, name.as_deref().unwrap_or(users.default_user().name())), users);
         session
@@ -89,7 +89,7 @@ impl Session {
         // ACL rules do not apply at the sentinel port: every user may look up the master, and no command there needs
         // protection.
         self.login.is_restricted = !user.is_unrestricted() && !self.caller.is_on_sentinel_port();
-        self.client.facts.lock().user = Some(user.name().clone());
+        self.client.facts().user = Some(user.name().clone());
         self.login.user = Some(user.clone());
     }
 }

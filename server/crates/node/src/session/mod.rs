@@ -12,9 +12,17 @@ mod login;
 pub mod transaction;
 pub mod written;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use rondache_acl::user::User;
+use rondache_clients::{
+    client::Client,
+    hub::{
+        PushHub,
+        channels::{Channels, SubscriptionKind, Subscriptions},
+        tracking::{GlobalClientId, Options, Tracker, TrackingState},
+    },
+};
 use rondache_config::settings::Settings;
 use rondache_protocol::{
     bus::forward::{LoadWaitMode, Preface, RequestOptions},
@@ -29,14 +37,6 @@ use rondache_store::{
 };
 
 use self::{caller::Caller, transaction::Transaction, written::WrittenSlots};
-use crate::clients::{
-    client::Client,
-    hub::{
-        PushHub,
-        channels::{Channels, SubscriptionKind, Subscriptions},
-        tracking::{GlobalClientId, Options, Tracker, TrackingState},
-    },
-};
 
 /// A connection's state. Only its own task accesses it.
 #[derive(Debug)]
@@ -269,7 +269,7 @@ impl Session {
         // Only the client's own session updates `Client::is_plain`. A session that runs the client's remote requests
         // may share the same `Client`, and must not overwrite the flag.
         if !self.caller.is_node() {
-            self.client.is_plain.store(is_plain, Ordering::Relaxed);
+            self.client.publish_is_plain(is_plain);
         }
     }
 
@@ -277,7 +277,7 @@ impl Session {
     pub fn client_addr_and_name(&self) -> (String, String) {
         match self.remote.preface.as_ref().and_then(|preface| preface.client.as_ref()) {
             Some((addr, name)) => (addr.to_string(), name.clone()),
-            None => (self.client.display_addrs().0, self.client.facts.lock().name.clone()),
+            None => (self.client.display_addrs().0, self.client.facts().name.clone()),
         }
     }
 
@@ -326,12 +326,12 @@ impl Session {
         self.pushes.subscriptions.take_if(|subscriptions| subscriptions.is_empty());
         let len_of = |kind| self.pushes.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.len_of(kind));
         {
-            let mut facts = self.client.facts.lock();
+            let mut facts = self.client.facts();
             facts.channels = len_of(SubscriptionKind::Channel);
             facts.patterns = len_of(SubscriptionKind::Pattern);
             facts.shard_channels = len_of(SubscriptionKind::Shard);
         }
-        self.client.is_subscribed.store(self.pushes.subscriptions.is_some(), Ordering::Relaxed);
+        self.client.publish_is_subscribed(self.pushes.subscriptions.is_some());
         self.update_is_plain();
     }
 
@@ -349,8 +349,8 @@ impl Session {
     pub fn set_resp(&mut self, version: RespVersion) {
         self.resp = version;
         let is_resp3 = version == RespVersion::V3;
-        self.client.is_resp3.store(is_resp3, Ordering::Relaxed);
-        self.client.facts.lock().resp = if is_resp3 { 3 } else { 2 };
+        self.client.publish_is_resp3(is_resp3);
+        self.client.facts().resp = if is_resp3 { 3 } else { 2 };
     }
 }
 

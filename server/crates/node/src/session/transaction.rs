@@ -69,7 +69,7 @@ impl Transaction {
 pub fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
     session.remote.watched = Slots::None;
     let Some(watch) = session.watch.take() else { return };
-    session.client.facts.lock().watched = 0;
+    session.client.facts().watched = 0;
     let keys = watch.keys;
     drop(watch.flag);
     for (id, _) in keys {
@@ -93,7 +93,7 @@ pub fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
 pub fn begin(session: &mut Session) {
     session.transaction = Some(Box::new(Transaction::new(session.login.users_version)));
     session.update_is_plain();
-    session.client.facts.lock().queued = Some(0);
+    session.client.facts().queued = Some(0);
 }
 
 /// Discards the open transaction, and ends the watch.
@@ -106,7 +106,7 @@ pub fn end(session: &mut Session, ks: &mut Keyspace<'_>) {
 pub fn discard_queue(session: &mut Session) {
     session.transaction = None;
     session.update_is_plain();
-    let mut facts = session.client.facts.lock();
+    let mut facts = session.client.facts();
     (facts.queued, facts.queued_bytes) = (None, 0);
 }
 

@@ -9,6 +9,7 @@ use rondache_acl::{
     log::{AclLog, Context, Event, Reason},
     user::User,
 };
+use rondache_clients::client::{Client, write_client_list_line};
 use rondache_config::settings::SettingsCell;
 use rondache_protocol::command::lookup;
 use rondache_request::{args::Args, error::CommandError, table::LastCommand};
@@ -16,8 +17,7 @@ use rondache_system::clock;
 
 use super::Node;
 use crate::{
-    clients::client::{Client, write_client_list_line},
-    report::{audit, audit::Audit},
+    report::audit::{self, Audit},
     session::Session,
 };
 
@@ -35,7 +35,8 @@ impl Node {
         denial: Denial,
         context: Context,
     ) -> CommandError {
-        self.note_denial(client, user, call, denial, context, call.to_last_command());
+        let (index, args) = call.command();
+        self.note_denial(client, user, call, denial, context, LastCommand::of(index, args));
         CommandError::Other(format!("NOPERM {}", denial.reason(user.name(), call)).into())
     }
 

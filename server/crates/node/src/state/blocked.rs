@@ -11,6 +11,7 @@ use std::{
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use rondache_clients::{client::Client, hub::tracking::GlobalClientId};
 use rondache_protocol::{
     command::{self, Flags},
     resp::writer::{ReplyWriter, RespVersion},
@@ -34,10 +35,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Node, unacked::UnackedWrite};
-use crate::{
-    clients::{client::Client, hub::tracking::GlobalClientId},
-    report::stats::Stats,
-};
+use crate::report::stats::Stats;
 
 /// The reply after CLIENT UNBLOCK … ERROR.
 pub const UNBLOCKED_ERROR: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
@@ -155,7 +153,7 @@ impl BlockedCommands {
         let waiting = Arc::new(BlockedCommand { answer: Mutex::new(Some(sender)), ..waiting });
         // A read-only command consumes no element, so the waiters behind it can still be served.
         let takes = command::spec(waiting.command).flags.contains(Flags::WRITE);
-        waiting.client.facts.lock().is_blocked = true;
+        waiting.client.facts().is_blocked = true;
         self.by_ticket.insert(ticket, waiting.clone());
         self.by_client.insert(waiting.client.id, ticket);
         for bytes in &waiting.keys {
@@ -277,7 +275,7 @@ impl BlockedCommands {
         // Unregister before replying, because the client may block again as soon as it has the reply.
         self.by_ticket.remove(&ticket);
         self.by_client.remove(&waiting.client.id);
-        waiting.client.facts.lock().is_blocked = false;
+        waiting.client.facts().is_blocked = false;
         write(&mut ReplyWriter::new(&mut answer.reply, waiting.resp));
         // The send fails if the connection has ended, and then no reply is needed.
         let _ = sender.send(answer);
@@ -383,7 +381,7 @@ impl BlockedHandle {
         }
         node.blocked.by_ticket.remove(&self.ticket);
         node.blocked.by_client.remove(&self.waiting.client.id);
-        self.waiting.client.facts.lock().is_blocked = false;
+        self.waiting.client.facts().is_blocked = false;
         self.leave_wait_queues(node);
         true
     }

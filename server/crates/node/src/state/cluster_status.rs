@@ -1,21 +1,20 @@
 //! The cluster's status, completed with the node's own figures.
 
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use rondache_config::shield::show_prefix;
+use rondache_peers::{catalog::Catalog, status};
+use rondache_status::{
+    ClusterStatus, HitsAndMisses, MemberState,
+    problems::{Problem, problem},
+};
 use rondache_store::{SHARDS, shield::rules::Rule};
 use rondache_system::clock;
 
 use super::Node;
-use crate::peers::{
-    catalog::Catalog,
-    problems::{Problem, problem},
-    status,
-    status::{ClusterStatus, HitsAndMisses, MemberState},
-};
 
 /// How long the count of keys waits for shards that commands have locked.
 const COUNT_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
@@ -109,7 +108,7 @@ impl Node {
             && !self.snapshots.is_loading()
             // A node that waits for the other members after a restart counts as ready: an orchestrator may start them
             // only once this node is ready.
-            && (self.snapshots.awaits_members.load(Relaxed) || self.cluster.status.latest().is_none_or(|status| status.is_warm))
+            && (self.snapshots.awaits_members() || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }
 }
 

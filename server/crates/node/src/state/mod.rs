@@ -4,21 +4,22 @@ mod access;
 pub mod activity;
 pub mod blocked;
 pub(crate) mod cluster_status;
+pub mod meter;
 pub mod progress;
 pub mod snapshots;
 pub mod survey;
+pub(crate) mod sweep;
 pub mod unacked;
 mod users;
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use rondache_clients::{client::Clients, hub, pause};
 use rondache_config::settings::{Settings, SettingsCell};
+use rondache_peers::{Cluster, obstacles::ObstacleCause};
 use rondache_protocol::{
     bus::identity::NodeId,
     command::{CommandSpec, ConnectionEffect, Flags},
@@ -40,13 +41,13 @@ use tokio_util::sync::CancellationToken;
 
 use self::{access::AccessRecords, blocked::BlockedCommands};
 use crate::{
-    clients::{client::Clients, hub, pause},
-    memory,
-    peers::{Cluster, obstacles::ObstacleCause},
     report::{command_log, latency, logging, redact, stats},
     session::Session,
     tls::current::CurrentTls,
 };
+
+/// The progress of an unfinished INVALIDATE is forgotten if its next scan step does not run within this time (ms).
+const ABANDONED_AFTER_MS: u64 = 60_000;
 
 /// Two limits for one transaction or script: the bytes by which it may exceed `maxmemory`, and, in a cluster, the bytes
 /// that it may write to one slot.
@@ -72,7 +73,7 @@ pub struct Node {
     /// The running INVALIDATE commands, keyed by their request's id, each with the time of its last step.
     ///
     /// Bound: one for each connection of the cluster, plus the INVALIDATEs that were abandoned in the last minute.
-    pub invalidations: DashMap<(u64, u64), (PrefixInvalidation, u64)>,
+    invalidations: DashMap<(u64, u64), (PrefixInvalidation, u64)>,
     /// Pub/sub, keyspace events and invalidations.
     pub hub: hub::PushHub,
     /// CLIENT PAUSE
@@ -80,13 +81,13 @@ pub struct Node {
     /// Counters.
     pub stats: stats::Stats,
     /// Memory usage and its limit.
-    pub memory: Arc<memory::Memory>,
+    pub memory: Arc<rondache_memory::Memory>,
     /// The state of saving and loading.
     pub snapshots: snapshots::Snapshots,
     /// Whether the node is idle.
     pub activity: CachePadded<activity::Activity>,
     /// The state of the background sweep for expired keys.
-    pub housekeeping: ExpirySweepState,
+    pub housekeeping: sweep::ExpirySweepState,
     /// Whether the workers make progress.
     pub progress: progress::WorkerProgress,
     /// The result of the last count of keys.
@@ -107,13 +108,13 @@ pub struct Node {
     pub records: AccessRecords,
     /// Notified after every change of the settings. A task then calls `Node::apply_settings`, which must run with no
     /// shard locked.
-    pub settings_changed: Notify,
+    settings_changed: Notify,
     /// Cancelled when the node must stop.
     pub shutdown: CancellationToken,
     /// When the node started (Unix time in ms).
     pub started_ms: u64,
     /// The memory that was in use when the node became ready.
-    pub startup_bytes: OnceLock<u64>,
+    startup_bytes: OnceLock<u64>,
     /// 40 random hex digits, new at every start.
     pub run_id: String,
 }
@@ -127,10 +128,10 @@ impl Node {
     /// A node with an empty store, and without threads and sockets.
     #[must_use]
     pub fn new(settings: Settings) -> Arc<Self> {
-        let memory = Arc::new(memory::Memory::default());
+        let memory = Arc::new(rondache_memory::Memory::default());
         let _visit = memory.meter_current_thread();
         let settings = SettingsCell::new(settings);
-        let hub = hub::PushHub::new(&settings, memory.clone());
+        let hub = hub::PushHub::new(&settings, Box::new(meter::MemoryMeter(memory.clone())));
         // Fails harmlessly if another node in this process has already set the hash keys. They must not change while
         // its collections exist.
         let _ = hashing::init_hash_seeds(HashSeeds {
@@ -161,7 +162,7 @@ impl Node {
             memory: memory.clone(),
             snapshots: snapshots::Snapshots::default(),
             activity: CachePadded::default(),
-            housekeeping: ExpirySweepState::default(),
+            housekeeping: sweep::ExpirySweepState::default(),
             progress: progress::WorkerProgress::default(),
             key_counts: Mutex::default(),
             scripts: Scripts::default(),
@@ -216,7 +217,7 @@ impl Node {
         noted.push(hash);
         let (addr, client) = session.client_addr_and_name();
         let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
-        let client = if client.is_empty() { session.client.facts.lock().lib_name.clone() } else { client };
+        let client = if client.is_empty() { session.client.facts().lib_name.clone() } else { client };
         let client = if client.is_empty() { host.to_owned() } else { format!("{client} at {host}") };
         let cause = if self.store.database(db).whole_slot().is_some() { ObstacleCause::NeedsOneNode } else { cause };
         // Upper-case command names only. A script's name is recognised by the space in it.
@@ -283,7 +284,7 @@ impl Node {
 
     /// Refuses a save while the node restarts or leaves, because an incomplete snapshot would replace a good one.
     pub fn check_may_save(&self) -> CommandResult {
-        if self.snapshots.is_restarting.load(Relaxed) {
+        if self.snapshots.is_restarting() {
             return Err(CommandError::coded("LOADING The node has not got its keys back yet"));
         }
         if self.cluster.control.is_leaving() {
@@ -303,31 +304,35 @@ impl Node {
     pub fn blocked_clients(&self) -> usize {
         self.blocked.len() + self.pause.paused_client_count()
     }
-}
 
-/// Switches and statistics of the background sweep for expired keys.
-#[derive(Debug)]
-pub struct ExpirySweepState {
-    /// Whether the sweep deletes expired keys, without waiting for an access (DEBUG SET-ACTIVE-EXPIRE).
-    pub expires_actively: AtomicBool,
-    /// Whether the sweep is suspended (DEBUG PAUSE-CRON).
-    pub is_paused: AtomicBool,
-    /// The number of rounds that took longer than the interval between rounds.
-    pub long_rounds: AtomicU64,
-    /// The total working time of the sweep in µs.
-    pub busy_us: AtomicU64,
-    /// The share of recently visited keys that had expired, in thousandths.
-    pub stale_permille: AtomicU64,
-}
+    /// Wakes the task that applies changed settings.
+    pub fn notify_settings_changed(&self) {
+        self.settings_changed.notify_one();
+    }
 
-impl Default for ExpirySweepState {
-    fn default() -> Self {
-        Self {
-            expires_actively: AtomicBool::new(true),
-            is_paused: AtomicBool::new(false),
-            long_rounds: AtomicU64::new(0),
-            busy_us: AtomicU64::new(0),
-            stale_permille: AtomicU64::new(0),
-        }
+    /// Waits until the settings have changed.
+    pub async fn wait_for_settings_change(&self) {
+        self.settings_changed.notified().await;
+    }
+
+    /// Records the present memory as that of the empty node. The first call counts.
+    pub fn measure_startup_bytes(&self) {
+        self.startup_bytes.get_or_init(|| self.memory.used_bytes());
+    }
+
+    /// The memory of the empty node. 0 during the start.
+    pub fn startup_bytes(&self) -> u64 {
+        self.startup_bytes.get().copied().unwrap_or(0)
+    }
+
+    /// Keeps an unfinished invalidation of a prefix until its next step.
+    pub fn suspend_invalidation(&self, id: (u64, u64), walk: PrefixInvalidation, now_ms: u64) {
+        self.invalidations.insert(id, (walk, now_ms));
+    }
+
+    /// Takes a suspended invalidation, and forgets the abandoned ones.
+    pub fn resume_invalidation(&self, id: (u64, u64), now_ms: u64) -> Option<PrefixInvalidation> {
+        self.invalidations.retain(|_, (_, stepped_ms)| now_ms < *stepped_ms + ABANDONED_AFTER_MS);
+        self.invalidations.remove(&id).map(|(_, (walk, _))| walk)
     }
 }

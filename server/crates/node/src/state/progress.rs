@@ -19,9 +19,10 @@ use std::{
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
+use rondache_peers::routing::guard::HEARTBEAT_INTERVAL_MS;
 
 use super::Node;
-use crate::{peers::routing::guard::HEARTBEAT_INTERVAL_MS, report::stats::WorkerStats};
+use crate::report::stats::WorkerStats;
 
 /// A worker counts as stalled after this many times `suspicion-timeout` without progress: 3.6 s in all by default. The
 /// wait is this long because a command on a big key may take seconds. A failover would cost more than waiting, because
@@ -107,7 +108,7 @@ impl StallWatch {
         // During shutdown the workers stop their heartbeats, which is not a stall.
         let mut is_stalled = || {
             !node.shutdown.is_cancelled()
-                && self.check_for_stall(&node.progress, node.memory.eviction_progress.load(Relaxed), suspicion_ms)
+                && self.check_for_stall(&node.progress, node.memory.eviction_progress(), suspicion_ms)
         };
         // Without replicas, keep gossiping despite a stall: a failover would lose this node's keys.
         if !is_stalled() || settings.cluster.replicas == 0 {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rondache_cluster::restart::NodeRun;
 use rondache_protocol::bus::replicate::SlotPosition;
 use tokio::sync::Notify;
@@ -18,27 +18,27 @@ const SAVE_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub struct Snapshots {
     /// Requests to save, and their results.
-    pub state: Mutex<State>,
+    state: Mutex<State>,
     /// Wakes the task that saves.
-    pub is_wanted: Notify,
+    is_wanted: Notify,
     /// Locked while a file is written. Lock order: before all others.
-    pub saving: Mutex<()>,
+    saving: Mutex<()>,
     /// Locked while the `.run` file, which identifies the node's latest run, is written.
-    pub recording: Mutex<()>,
+    recording: Mutex<()>,
     /// Whether a file is being loaded.
-    pub is_loading: AtomicBool,
+    is_loading: AtomicBool,
     /// The length of the file that is being loaded.
-    pub bytes_total: AtomicU64,
+    bytes_total: AtomicU64,
     /// The progress of the running load.
-    pub bytes_loaded: AtomicU64,
+    bytes_loaded: AtomicU64,
     /// The number of keys that the running save has to write.
-    pub keys_total: AtomicU64,
+    keys_total: AtomicU64,
     /// The progress of the running save.
-    pub keys_saved: AtomicU64,
+    keys_saved: AtomicU64,
     /// Whether the node may still need its snapshot from before the restart. No save may replace that file meanwhile.
-    pub is_restarting: AtomicBool,
+    is_restarting: AtomicBool,
     /// Whether the cluster waits for members that may have snapshots.
-    pub awaits_members: AtomicBool,
+    awaits_members: AtomicBool,
 }
 
 /// The part of `Snapshots` that needs a lock.
@@ -148,5 +148,95 @@ impl Snapshots {
     #[inline]
     pub fn is_loading(&self) -> bool {
         self.is_loading.load(Relaxed)
+    }
+
+    /// Waits until a save is asked for.
+    pub async fn wait_until_wanted(&self) {
+        self.is_wanted.notified().await;
+    }
+
+    /// Admits one writer of the snapshot at a time. Lock order: before all others.
+    pub fn lock_snapshot_file(&self) -> MutexGuard<'_, ()> {
+        self.saving.lock()
+    }
+
+    /// Admits one writer of the `.run` file at a time.
+    pub fn lock_run_file(&self) -> MutexGuard<'_, ()> {
+        self.recording.lock()
+    }
+
+    /// Publishes whether a file is being loaded.
+    pub fn publish_is_loading(&self, is_loading: bool) {
+        self.is_loading.store(is_loading, Relaxed);
+    }
+
+    /// Ends the loading. Returns whether a file was being loaded.
+    pub fn end_loading(&self) -> bool {
+        self.is_loading.swap(false, Relaxed)
+    }
+
+    /// Records the length of the file that is being loaded.
+    pub fn begin_file(&self, len: u64) {
+        self.bytes_total.store(len, Relaxed);
+    }
+
+    /// Counts loaded bytes, and returns the earlier count.
+    pub fn count_loaded(&self, bytes: u64) -> u64 {
+        self.bytes_loaded.fetch_add(bytes, Relaxed)
+    }
+
+    /// The loaded bytes, and the file's length.
+    pub fn load_progress(&self) -> (u64, u64) {
+        (self.bytes_loaded.load(Relaxed), self.bytes_total.load(Relaxed))
+    }
+
+    /// Records how many keys the running save has to write.
+    pub fn expect_keys(&self, keys: u64) {
+        self.keys_total.store(keys, Relaxed);
+    }
+
+    /// Records how many keys the running save has written.
+    pub fn note_keys_saved(&self, keys: u64) {
+        self.keys_saved.store(keys, Relaxed);
+    }
+
+    /// The keys that the running save has written, and those that it has to write.
+    pub fn save_progress(&self) -> (u64, u64) {
+        (self.keys_saved.load(Relaxed), self.keys_total.load(Relaxed))
+    }
+
+    /// Protects the snapshot from before the restart: no save may replace it.
+    pub fn begin_restart(&self) {
+        self.is_restarting.store(true, Relaxed);
+    }
+
+    /// Allows saves again. Returns whether the node was restarting.
+    pub fn end_restart(&self) -> bool {
+        self.is_restarting.swap(false, Relaxed)
+    }
+
+    /// Whether the node may still need its snapshot from before the restart.
+    pub fn is_restarting(&self) -> bool {
+        self.is_restarting.load(Relaxed)
+    }
+
+    /// Publishes whether the cluster waits for members that may have snapshots.
+    pub fn publish_awaits_members(&self, awaits_members: bool) {
+        self.awaits_members.store(awaits_members, Relaxed);
+    }
+
+    /// Whether the cluster waits for members that may have snapshots.
+    pub fn awaits_members(&self) -> bool {
+        self.awaits_members.load(Relaxed)
+    }
+
+    /// Locks the requests to save, and their results.
+    pub fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Whether a thread holds [`Self::lock_snapshot_file`].
+    pub fn is_writing_file(&self) -> bool {
+        self.saving.is_locked()
     }
 }

@@ -11,26 +11,24 @@ use std::{
 
 use parking_lot::Mutex;
 use rondache_acl::{call::Call, user::User};
+use rondache_advice::{Advice, ClusterShape, NodeObservation, ReportContext};
 use rondache_config::settings::EvictionPolicy;
+use rondache_peers::{
+    bus::{control::Control, links::ControlLinks},
+    routing::Route,
+};
 use rondache_protocol::{
     bus::identity::Identity,
     command::{self, keys_of},
 };
 use rondache_request::args::OwnedArgs;
+use rondache_status::survey::{KeyFacts, MemberDetails, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage};
 use rondache_store::{DATABASES, shield::rules::Rule};
 use rondache_system::clock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Node;
-use crate::{
-    advice::{Advice, ClusterShape, NodeObservation, ReportContext},
-    peers::{
-        bus::{control::Control, links::ControlLinks},
-        routing::Route,
-        survey::{KeyFacts, MemberDetails, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage},
-    },
-    report::command_log::LoggedCommand,
-};
+use crate::report::command_log::LoggedCommand;
 
 /// How long the members' answers are cached, counted from the query.
 const DETAILS_CACHED_FOR: Duration = Duration::from_millis(1500);
@@ -65,7 +63,7 @@ pub struct Survey {
     /// The counters at the start of three statistics periods: the current one, the previous one, and the very first.
     periods: Mutex<Option<[CountersAt; 3]>>,
     /// This node's latest traffic figures.
-    pub pulse: Mutex<RecentTraffic>,
+    pulse: Mutex<RecentTraffic>,
 }
 
 /// The node's hits, misses and evictions at a moment.
@@ -111,6 +109,16 @@ impl Survey {
     /// Frees the cached details of the members once they have expired.
     pub fn drop_expired_details(&self) {
         self.round.lock().take_if(|(began, _)| began.elapsed() > DETAILS_CACHED_FOR);
+    }
+
+    /// This node's recent traffic.
+    pub fn pulse(&self) -> RecentTraffic {
+        *self.pulse.lock()
+    }
+
+    /// Replaces this node's recent traffic.
+    pub fn publish_pulse(&self, pulse: RecentTraffic) {
+        *self.pulse.lock() = pulse;
     }
 }
 
@@ -266,7 +274,7 @@ impl Node {
         let reader = ReportContext {
             may_see: &|name| may_read(user, None, name.as_bytes()),
             is_shielded: &|prefix| settings.shield.protecting_rule(prefix.as_bytes()).is_some(),
-            seed: crate::peers::own_addrs(&settings).client.to_string(),
+            seed: rondache_peers::own_addrs(&settings).client.to_string(),
         };
         advice.add_families_and_advice(gathered.members.iter().flat_map(|member| &member.families), &reader);
         advice.silent_members.clone_from(&gathered.silent);

@@ -13,14 +13,14 @@ use rondache_acl::{
     user::User,
     users::{Users, UsersError},
 };
+use rondache_clients::{client::Client, hub::channels::SubscriptionKind, mailbox::CloseReason};
 use rondache_config::settings::Settings;
+use rondache_peers::catalog::{self, ItemKey};
 use rondache_protocol::bus::hello::Refusal;
 use rondache_request::error::CommandError;
 
 use super::Node;
 use crate::{
-    clients::{client::Client, hub::channels::SubscriptionKind, mailbox::CloseReason},
-    peers::{catalog, catalog::ItemKey},
     report::audit::{Event, truncate_for_audit},
     session::Session,
 };
@@ -121,7 +121,7 @@ impl Node {
         }
         let mut listeners = HashMap::new();
         for client in self.clients.all() {
-            let Some(name) = client.facts.lock().user.clone().filter(|name| changed.contains(name)) else { continue };
+            let Some(name) = client.facts().user.clone().filter(|name| changed.contains(name)) else { continue };
             match users.get(&name) {
                 None => client.mailbox.close(CloseReason::Killed),
                 Some(user) if user.is_unrestricted() => {}

@@ -6,7 +6,7 @@
 //! | `ciphers` | lists of cipher suites in OpenSSL's notation |
 //! | [`current`] | the configuration for new connections, which follows changes of the files |
 //!
-//! Connections between nodes do not use TLS: see [`bus`](crate::peers::bus).
+//! Connections between nodes do not use TLS: see [`bus`](rondache_peers::bus).
 
 pub mod certificates;
 mod ciphers;

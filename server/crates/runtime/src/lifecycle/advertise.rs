@@ -9,7 +9,7 @@ use std::{
 };
 
 use rondache_config::settings::Settings;
-use rondache_node::peers::thread::seeds::{RESOLVE_TIMEOUT, Seed};
+use rondache_peers::thread::seeds::{RESOLVE_TIMEOUT, Seed};
 
 /// How long a starting node waits for its machine to get an IP address other than loopback.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,13 +1,14 @@
-//! The thread that compresses strings and defragments memory. `memory/compaction.rs` has its policy.
+//! The thread that compresses strings and defragments memory. `memory/src/compaction.rs` has its policy.
 
 use std::{
     io,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
-use rondache_node::{Node, memory::compaction::CompactionPolicy};
+use rondache_memory::compaction::CompactionPolicy;
+use rondache_node::Node;
 use rondache_store::compact::{ADDRESS_STRIPES, Compactor, CompressionScope};
 use rondache_system::{clock, os};
 
@@ -22,14 +23,14 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(5);
 /// Starts the thread, which ends with the node.
 pub(super) fn spawn(node: &Arc<Node>) -> io::Result<thread::JoinHandle<()>> {
     let (node, memory) = (node.clone(), node.memory.clone());
-    memory.compaction.may_free_memory.store(node.settings.load().compresses, Relaxed);
+    memory.compaction.expect_compression(node.settings.load().compresses);
     memory.spawn_metered_thread("compactor", move || run(&node))
 }
 
 fn run(node: &Node) {
     os::lower_thread_priority();
     let (memory, state) = (&*node.memory, &node.memory.compaction);
-    state.thread.get_or_init(thread::current);
+    state.register_current_thread();
     let (mut compactor, mut policy) = (Compactor::new(&node.store, memory), CompactionPolicy::default());
     // `calm_passes` counts the compactor's passes since the data last changed. A pass covers only a part of the
     // entries, and `ADDRESS_STRIPES` passes cover all. Compression stops once all were covered twice: first to sample
@@ -79,11 +80,11 @@ fn run(node: &Node) {
             policy.update_scan_credits(task, &work);
             calm_passes += usize::from(work.ends_pass);
             has_freed |= work.moved + work.sampled_bytes > 0;
-            state.moved_blocks.fetch_add(work.moved, Relaxed);
+            state.count_moved_blocks(work.moved);
         }
         sample.set(compactor.sample_bytes());
         let worked = began.elapsed();
-        state.busy_us.fetch_add(worked.as_micros() as u64, Relaxed);
+        state.count_work(worked);
         rested_at = began + worked + policy.sleep_after_work(task, worked, settings.threads);
     }
 }

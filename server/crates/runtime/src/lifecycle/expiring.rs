@@ -6,7 +6,7 @@
 //! longer.
 
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -42,7 +42,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             biased;
             () = node.shutdown.cancelled() => return,
             () = ticks.tick() => {
-                if !node.housekeeping.is_paused.load(Relaxed) {
+                if !node.housekeeping.is_paused() {
                     rounds.run(&node).await;
                 }
             },
@@ -68,15 +68,13 @@ impl ExpiryRounds {
         let started = Instant::now();
         let mut slice_len = TIME_SLICE_INITIAL;
         let mut patience = SLICE_DOUBLING_INTERVAL;
-        while node.housekeeping.expires_actively.load(Relaxed)
+        while node.housekeeping.expires_actively()
             && !node.pause.delays_writes(clock::unix_ms())
             && !node.shutdown.is_cancelled()
         {
             let slice = self.run_time_slice(node, slice_len);
             if let Some(permille) = (slice.expired * 1000).checked_div(slice.visited) {
-                // Track the share of visited keys that had expired, as a moving average over about eight time slices.
-                let before = node.housekeeping.stale_permille.load(Relaxed);
-                node.housekeeping.stale_permille.store((before * 7 + permille as u64) / 8, Relaxed);
+                node.housekeeping.note_stale_permille(permille as u64);
             }
             if slice.ends_round {
                 break;
@@ -90,7 +88,7 @@ impl ExpiryRounds {
             tokio::time::sleep(if is_worthwhile { PAUSE_IF_MANY_EXPIRED } else { PAUSE_IF_FEW_EXPIRED }).await;
         }
         if started.elapsed() > TICK {
-            node.housekeeping.long_rounds.fetch_add(1, Relaxed);
+            node.housekeeping.count_long_round();
         }
     }
 
@@ -133,7 +131,7 @@ impl ExpiryRounds {
         }
         self.stats.add_keyspace_counts(&ks.take_counts());
         let us = started.elapsed().as_micros() as u64;
-        node.housekeeping.busy_us.fetch_add(us, Relaxed);
+        node.housekeeping.count_work(us);
         if (1..=us / 1000).contains(&settings.latency_threshold_ms) {
             node.latency.add("expire-cycle", ks.now_ms() / 1000, us / 1000);
         }
@@ -179,7 +177,7 @@ mod tests {
     #[tokio::test]
     async fn a_switched_off_sweep_removes_nothing() {
         let node = node_with_expired_keys(10);
-        node.housekeeping.expires_actively.store(false, Relaxed);
+        node.housekeeping.switch_active_expiry(false);
         let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register_worker() };
         rounds.run(&node).await;
         assert_eq!(key_count(&node), 10);

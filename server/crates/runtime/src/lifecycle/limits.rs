@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use rondache_config::{settings::Settings, sizes::human_size};
-use rondache_node::{
-    Node,
-    memory::budget::{BUDGET_BYTES_MIN, PROCESS_OVERHEAD_BYTES},
-    peers::problems,
-    report::log_queue,
-};
+use rondache_memory::budget::{BUDGET_BYTES_MIN, PROCESS_OVERHEAD_BYTES};
+use rondache_node::{Node, report::log_queue};
+use rondache_peers::problems;
 use rondache_system::{disk, limits, os};
 
 /// A disk write that takes longer than this is reported as a problem.

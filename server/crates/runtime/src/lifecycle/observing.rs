@@ -11,9 +11,11 @@ use std::{
 };
 
 use rondache_admin::History;
+use rondache_advice::ScenarioSize;
 use rondache_config::settings::EvictionPolicy;
-use rondache_node::{Node, advice::ScenarioSize, peers::survey::RecentTraffic, report::histogram::Distribution};
+use rondache_node::{Node, report::histogram::Distribution};
 use rondache_request::table;
+use rondache_status::survey::RecentTraffic;
 use rondache_store::sample::{self, Policy, SamplerInputs};
 use rondache_system::clock;
 use tokio::task::JoinSet;
@@ -59,7 +61,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
 struct ConsoleStatsCollector {
     /// `maxmemory`, its policy, and the numbers of nodes and replicas. The statistics for `rondache advise` are reset
     /// when any of them changes.
-    size: Option<(u64, EvictionPolicy, rondache_node::advice::ClusterShape)>,
+    size: Option<(u64, EvictionPolicy, rondache_advice::ClusterShape)>,
     counters: Counters,
     status_checked_at: Instant,
     history: Arc<History>,
@@ -100,7 +102,7 @@ impl ConsoleStatsCollector {
         if std::mem::replace(&mut self.size, size) != size {
             node.reset_advice_stats();
         }
-        let empty_bytes = node.startup_bytes.get().copied().unwrap_or(0);
+        let empty_bytes = node.startup_bytes();
         let rooms = ScenarioSize::ALL.map(|size| {
             node.memory.relative_capacity_if_scaled_by(size.memory_factor(), empty_bytes)
                 * shape.relative_capacity(size)
@@ -115,14 +117,14 @@ impl ConsoleStatsCollector {
 
     fn update_console(&mut self, node: &Node, now_ms: u64) {
         let is_step = self.counters.at.elapsed() >= CHART_INTERVAL;
-        let mut pulse = *node.survey.pulse.lock();
+        let mut pulse = node.survey.pulse();
         if is_step {
             let before = std::mem::replace(&mut self.counters, Counters::of(node));
             pulse = self.counters.traffic_since(&before);
             node.store.reconcile_sample_with_keys(now_ms);
         }
         pulse.observed = node.collect_advice_stats();
-        *node.survey.pulse.lock() = pulse;
+        node.survey.publish_pulse(pulse);
         node.survey.drop_expired_details();
         let status = node.cluster.status(&node.settings.load());
         self.history.record_status_changes(&status, now_ms);

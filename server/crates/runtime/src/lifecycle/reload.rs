@@ -44,6 +44,6 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
     node.cluster.catalog.reconfigure(&after, &node.settings);
     node.enforce_acl_on_connections(&users);
     node.cluster.control.notify_settings_changed();
-    node.settings_changed.notify_one();
+    node.notify_settings_changed();
     Ok(())
 }

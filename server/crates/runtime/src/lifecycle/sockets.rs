@@ -8,11 +8,12 @@ use std::{
 };
 
 use rondache_config::{ports::ClientPorts, settings::Settings};
-use rondache_node::{peers::thread as cluster_thread, session::caller::PortKind};
+use rondache_node::session::caller::PortKind;
+use rondache_peers::thread as cluster_thread;
 use rondache_system::socket;
 
 use super::start::StartError;
-use crate::net::{listener, listener::Port};
+use crate::net::listener::{self, Port};
 
 /// The listening sockets for clients and for the admin port.
 pub(super) struct Sockets {

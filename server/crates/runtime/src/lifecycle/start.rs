@@ -19,13 +19,12 @@ use rondache_acl::file as acl_file;
 use rondache_config::{parameters, ports::ClientPorts, settings::Settings};
 use rondache_node::{
     Node,
-    peers::{
-        saved,
-        saved::{ClusterFile, ClusterFileError, SavedCluster},
-        thread::seeds::{Seed, SeedError},
-    },
     report::{audit::Event, logging},
     tls::{certificates::TlsError, current::LoadedTlsConfig},
+};
+use rondache_peers::{
+    saved::{self, ClusterFile, ClusterFileError, SavedCluster},
+    thread::seeds::{Seed, SeedError},
 };
 use rondache_protocol::bus::hello::Refusal;
 use rondache_system::secret::secure_random_u64;
@@ -219,7 +218,7 @@ impl RunningNode {
         threads.extend(member::start(&node, &workers, bus, seeds, (saved, last_run_files)).map_err(give_up)?);
         node.store.init_slot_states();
         node.memory.record_baseline();
-        node.startup_bytes.get_or_init(|| node.memory.used_bytes());
+        node.measure_startup_bytes();
         let ports = std::mem::take(&mut sockets.clients);
         threads.push(observing::spawn(&node, sockets.admin).map_err(give_up)?);
         threads.push(start_control_thread(&node, catalog).map_err(give_up)?);
@@ -293,7 +292,7 @@ impl RunningNode {
         if self.node.settings.load().cluster.has_own_process
             && let Err(failure) = saving::save_at_shutdown(&self.node)
         {
-            self.node.cluster.control.loss.get_or_init(|| failure);
+            self.node.cluster.control.record_loss(failure);
         }
         drop(self.ports_held_until_saved);
         tracing::info!("stopped");
@@ -470,7 +469,7 @@ async fn run_control_tasks(node: Arc<Node>, catalog: Option<CatalogFile>) {
 
 async fn apply_settings_on_change(node: Arc<Node>) {
     loop {
-        node.settings_changed.notified().await;
+        node.wait_for_settings_change().await;
         node.apply_settings();
     }
 }

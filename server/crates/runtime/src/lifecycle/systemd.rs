@@ -4,7 +4,8 @@
 
 use std::{env, sync::Arc, time::Duration};
 
-use rondache_node::{Node, peers::status::ClusterStatus};
+use rondache_node::Node;
+use rondache_status::ClusterStatus;
 use sd_notify::NotifyState;
 
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,8 +23,7 @@ pub async fn report(node: Arc<Node>) {
         let is_leaving = node.cluster.control.is_leaving();
         let text = systemctl_status_line(&status);
         let is_moving = status.rebalancing.slots_moving > 0;
-        let uses_disk =
-            node.snapshots.is_loading() || node.snapshots.saving.is_locked() && node.shutdown.is_cancelled();
+        let uses_disk = node.snapshots.is_loading() || node.snapshots.is_writing_file() && node.shutdown.is_cancelled();
         let states = [
             (true, NotifyState::Status(&text)),
             (is_ready && !was_ready, NotifyState::Ready),

@@ -1,13 +1,11 @@
 //! Notifies clients that have asked for it (`CLIENT CAPA topology`) when slots get other owners, so that they can
 //! update their slot table before they are redirected.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use rondache_node::{Node, clients::client::TOPOLOGY_CAPABILITY};
+use rondache_clients::client::TOPOLOGY_CAPABILITY;
+use rondache_node::Node;
 
 /// Changes within this time cause only one message, because hundreds of slots may move at once.
 const DEBOUNCE: Duration = Duration::from_millis(250);
@@ -33,7 +31,7 @@ fn push_to_clients(node: &Node, version: u64) {
     let settings = node.settings.load();
     for client in node.clients.all() {
         // RESP2 clients cannot distinguish messages from replies.
-        if client.wants_topology.load(Ordering::Relaxed) && client.is_resp3() {
+        if client.takes_topology_pushes() {
             client.mailbox.push(message.clone(), client.output_limit(&settings.output_limits));
         }
     }
@@ -43,16 +41,18 @@ fn push_to_clients(node: &Node, version: u64) {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
+    use rondache_clients::client::Client;
     use rondache_config::settings::Settings;
-    use rondache_node::clients::client::Client;
 
     use super::*;
 
     fn client(node: &Node, wants: bool, is_resp3: bool) -> Arc<Client> {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let client = node.clients.register(addr, addr, -1, 0);
-        client.wants_topology.store(wants, Ordering::Relaxed);
-        client.is_resp3.store(is_resp3, Ordering::Relaxed);
+        if wants {
+            client.subscribe_to_topology();
+        }
+        client.publish_is_resp3(is_resp3);
         client
     }
 

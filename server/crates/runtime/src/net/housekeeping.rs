@@ -1,21 +1,15 @@
 //! Regular work for all connections: closes clients that are idle, read too slowly or use too much memory, and removes
 //! the tracking data of clients that have left.
 
-use std::{
-    cmp::Reverse,
-    sync::{
-        Arc,
-        atomic::Ordering::{self, Relaxed},
-    },
-    time::Duration,
-};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use rondache_config::settings::Settings;
-use rondache_node::{
-    Node,
-    clients::{client, client::Client, mailbox::CloseReason},
-    memory::budget::SMALL_BUFFER_BYTES_MAX,
+use rondache_clients::{
+    client::{self, Client},
+    mailbox::CloseReason,
 };
+use rondache_config::settings::Settings;
+use rondache_memory::budget::SMALL_BUFFER_BYTES_MAX;
+use rondache_node::Node;
 use rondache_system::clock;
 
 /// How often tracking data is cleaned up, and the memory of clients is checked.
@@ -59,12 +53,12 @@ fn close_idle_and_slow_clients(node: &Node, now_ms: u64) {
 }
 
 fn exceeds_idle_timeout(client: &Client, settings: &Settings, now_ms: u64) -> bool {
-    let idle_ms = now_ms.saturating_sub(client.active_ms.load(Ordering::Relaxed));
+    let idle_ms = client.idle_ms(now_ms);
     if settings.idle_timeout_s == 0 || idle_ms <= settings.idle_timeout_s.saturating_mul(1000) {
         return false;
     }
     // Clients that wait for messages or for a blocked command are not idle.
-    let facts = client.facts.lock();
+    let facts = client.facts();
     !client.is_subscribed() && !facts.is_blocked && !facts.is_monitor
 }
 
@@ -80,12 +74,12 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
     }
     if let Some(client) = grown.filter(|client| client.mailbox.waiting_bytes() > SMALL_BUFFER_BYTES_MAX)
         && node.memory.in_flight_bytes() as usize / 3 > node.memory.buffer_len_max() / 2
-        && !client.facts.lock().no_evict
+        && !client.facts().no_evict
     {
         close_for_memory(node, client, client.mailbox.waiting_bytes() as u64);
     }
     // Two threads at once would choose the same client, and count it twice.
-    let _alone = node.clients.evicting.lock();
+    let _alone = node.clients.lock_for_eviction();
     let mut clients = Vec::new();
     let mut sum = 0;
     for client in node.clients.all() {
@@ -93,7 +87,7 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
         if client.mailbox.is_closing() {
             continue;
         }
-        let facts = client.facts.lock();
+        let facts = client.facts();
         let bytes = client::memory_usage(&client, &facts) as u64;
         let may_go = !facts.no_evict;
         drop(facts);
@@ -118,5 +112,5 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
 fn close_for_memory(node: &Node, client: &Client, bytes: u64) {
     tracing::warn!(client = client.id, bytes, "closing a client with large buffers: see maxmemory-clients");
     client.mailbox.close(CloseReason::OutputLimit);
-    node.stats.clients_evicted.fetch_add(1, Relaxed);
+    node.stats.count_evicted_client();
 }

@@ -12,11 +12,12 @@ use std::{
         },
     },
     path::Path,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
-use rondache_node::{Node, peers::catalog::Catalog, session::caller::PortKind};
+use rondache_node::{Node, session::caller::PortKind};
+use rondache_peers::catalog::Catalog;
 use rondache_system::limits;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
@@ -107,12 +108,12 @@ pub(crate) async fn run_accept_loop(port: Port, node: Arc<Node>, workers: Worker
                 // The kernel assigns the lowest free descriptor, so at least this many files are open.
                 let lacks_files = socket.as_raw_fd() as usize >= files_max;
                 if let Some(refusal) = refusal_at_accept(&node, peer, uses_tls, lacks_files) {
-                    node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
+                    node.stats.count_refused_connection();
                     // Best effort: the socket's empty buffer has room for one line.
                     let _ = socket.send(refusal.as_bytes());
                     continue;
                 }
-                node.stats.connections.fetch_add(1, Ordering::Relaxed);
+                node.stats.count_connection();
                 set_options(&socket, node.settings.load().tcp_keepalive_s);
                 workers.serve_client(&node, Accepted { socket, peer, purpose, uses_tls }).await;
             }

@@ -11,18 +11,21 @@
 
 use std::{
     cell::{Cell, RefCell},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
 };
 
 use hashbrown::HashMap;
+use rondache_clients::{client::Client, mailbox::CloseReason};
 use rondache_commands::{
     executor::batch::{BatchMode, Input},
     handlers::registry,
 };
 use rondache_node::{
     Node,
-    clients::{client::Client, mailbox::CloseReason},
-    session::{Session, transaction, transaction::Transaction},
+    session::{
+        Session,
+        transaction::{self, Transaction},
+    },
 };
 use rondache_protocol::{
     command::{ConnectionEffect, Flags, Group},
@@ -82,14 +85,14 @@ pub(super) fn unregister_connection(client: &Client) {
 /// worker.
 #[inline]
 pub(super) fn sync_transaction_state(node: &Node, session: &mut Session) {
-    if session.client.missed_multi_bits.load(Relaxed) != 0 {
+    if session.client.missed_multi_bits() != 0 {
         apply_missed_transaction_steps(node, session);
     }
 }
 
 #[cold]
 fn apply_missed_transaction_steps(node: &Node, session: &mut Session) {
-    let steps = session.client.missed_multi_bits.swap(0, Relaxed);
+    let steps = session.client.take_missed_multi_bits();
     if steps & step::TRANSACTION_ENDED != 0 {
         transaction::end(session, &mut node.keyspace());
     }
@@ -165,12 +168,12 @@ fn reply_during_busy_script(
         node.settings.load().command_index(args.get(0)).and_then(registry::by_index).map(|command| command.spec);
     let flags = command.map_or(Flags::empty(), |spec| spec.flags | subcommand_or_own_spec(spec, args).flags);
     let effect = command.map_or(ConnectionEffect::None, |spec| spec.connection);
-    let was_open = client.facts.lock().queued.is_some();
+    let was_open = client.facts().queued.is_some();
     let is_for_operators =
         command.is_some_and(|spec| spec.group == Group::Scripting || spec.flags.contains(Flags::ADMIN));
     let refusal = node.scripts.busy.shard_busy_error();
     if was_open && effect == ConnectionEffect::Executes {
-        client.facts.lock().queued = None;
+        client.facts().queued = None;
         ReplyWriter::new(out, version).error(format!("EXECABORT Transaction discarded because of: {refusal}"));
     } else if !flags.contains(Flags::ALLOW_BUSY) {
         ReplyWriter::new(out, version).error(refusal.to_string());
@@ -184,8 +187,8 @@ fn reply_during_busy_script(
         // accessible here.
         return ReplyStatus::None;
     }
-    let before = client.missed_multi_bits.load(Relaxed);
-    let steps = match (was_open, client.facts.lock().queued.is_some()) {
+    let before = client.missed_multi_bits();
+    let steps = match (was_open, client.facts().queued.is_some()) {
         (false, false) => before,
         (false, true) => before | step::TRANSACTION_OPENED,
         // The transaction is still open, so this command was refused: nothing is queued while a script holds up the
@@ -193,7 +196,7 @@ fn reply_during_busy_script(
         (true, true) => before | step::TRANSACTION_FAILED,
         (true, false) => step::TRANSACTION_ENDED,
     };
-    client.missed_multi_bits.store(steps, Relaxed);
+    client.note_missed_multi_bits(steps);
     ReplyStatus::Given
 }
 

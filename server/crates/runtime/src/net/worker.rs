@@ -15,13 +15,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rondache_clients::mailbox::CloseReason;
 use rondache_commands::handlers::scripting::sharing;
 use rondache_node::{
     Node,
-    clients::mailbox::CloseReason,
-    peers::{bus::stream::DetachedStream, routing::guard::HEARTBEAT_INTERVAL_MS},
     state::{activity::IDLE_ROUND_MS, progress},
 };
+use rondache_peers::{bus::stream::DetachedStream, routing::guard::HEARTBEAT_INTERVAL_MS};
 use rondache_system::clock;
 use tokio::{sync::mpsc, task::JoinSet};
 

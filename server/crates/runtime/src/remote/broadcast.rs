@@ -17,12 +17,10 @@ use std::{
     time::Duration,
 };
 
-use rondache_node::{
-    Node,
-    clients::hub::broadcasts::{EncodedMessages, QUEUE_BYTES_MAX},
-    memory::budget::InFlightCharge,
-    peers::{bus::stream::BusStream, problems, routing::PeerIndex},
-};
+use rondache_clients::hub::broadcasts::{EncodedMessages, QUEUE_BYTES_MAX};
+use rondache_memory::budget::InFlightCharge;
+use rondache_node::Node;
+use rondache_peers::{bus::stream::BusStream, problems, routing::PeerIndex};
 use rondache_system::os;
 use socket2::SockRef;
 use tokio::{

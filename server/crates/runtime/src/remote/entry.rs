@@ -20,10 +20,6 @@ use rondache_commands::{
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
-    peers::{
-        Cluster, problems,
-        routing::{PeerIndex, Route, Routing},
-    },
     session::{
         Session, Watch,
         caller::Caller,
@@ -32,6 +28,10 @@ use rondache_node::{
         written::encode_slot_positions,
     },
     state::{blocked::BlockedHandle, unacked::UnackedWrite},
+};
+use rondache_peers::{
+    Cluster, problems,
+    routing::{PeerIndex, Route, Routing},
 };
 use rondache_protocol::{
     bus::{
@@ -123,7 +123,7 @@ impl<'e> EntryNode<'e> {
             // add its keys to the old watch.
             worker.links.release_client_state(self.session.client.id);
         }
-        let (client, name) = (&self.session.client, self.session.client.facts.lock().name.clone());
+        let (client, name) = (&self.session.client, self.session.client.facts().name.clone());
         // Send the client's address and name for the owner's slow log. To decide whether a request may enter that log,
         // this node can only use its own settings. The owner may log more, so always send them if the client has a
         // name.

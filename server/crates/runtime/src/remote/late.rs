@@ -3,13 +3,12 @@
 
 use std::sync::Arc;
 
+use rondache_clients::hub::late::DeferredFrameQueue;
 use rondache_node::{
     Node,
-    clients::hub::late::DeferredFrameQueue,
     state::{
         blocked::{BlockedHandle, Unblocked},
-        unacked,
-        unacked::UnackedWrite,
+        unacked::{self, UnackedWrite},
     },
 };
 use rondache_protocol::bus::{

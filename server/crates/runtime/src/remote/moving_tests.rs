@@ -13,11 +13,8 @@ use rondache_commands::executor::{
     harness::{run_on, show_reply},
 };
 use rondache_config::settings::Settings;
-use rondache_node::{
-    Node,
-    peers::routing::{Peer, PeerIndex, Route},
-    session::Session,
-};
+use rondache_node::{Node, session::Session};
+use rondache_peers::routing::{Peer, PeerIndex, Route};
 use rondache_protocol::{
     bus::{
         forward::{ForwardEncoder, ForwardFrame, Reply, ReplyEncoder, RequestOptions, Status, encode_rewritten, kind},

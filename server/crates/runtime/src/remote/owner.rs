@@ -11,23 +11,23 @@ use std::{
 };
 
 use hashbrown::HashMap;
+use rondache_clients::{
+    client::Client,
+    hub::late::{DeferredFrameQueue, write_invalidation},
+};
 use rondache_commands::executor::{
     batch::{BatchEnd, BatchMode, Input, REPLY_FLUSH_THRESHOLD_BYTES},
     execute::{ForwardedGroupState, local_id_for_remote_client},
 };
+use rondache_memory::budget::InFlightCharge;
 use rondache_node::{
     Node,
-    clients::{
-        client::Client,
-        hub::late::{DeferredFrameQueue, write_invalidation},
-    },
-    memory::budget::InFlightCharge,
-    peers::{
-        bus::stream::{BusStream, DetachedStream},
-        routing::PeerIndex,
-    },
     session::{Session, Watch, caller::Caller, transaction::forget_watch},
     state::blocked::BlockedHandle,
+};
+use rondache_peers::{
+    bus::stream::{BusStream, DetachedStream},
+    routing::PeerIndex,
 };
 use rondache_protocol::{
     bus::{

@@ -11,18 +11,16 @@ use std::{
 };
 
 use rondache_commands::executor::room::evict_in_steps;
-use rondache_node::{
-    Node,
-    memory::budget::InFlightCharge,
-    peers::{
-        bus::{
-            credentials::Credentials,
-            forwarding::{Dial, DialFuture},
-            relay::dial_member,
-            stream::BusStream,
-        },
-        routing::{Peer, PeerIndex},
+use rondache_memory::budget::InFlightCharge;
+use rondache_node::Node;
+use rondache_peers::{
+    bus::{
+        credentials::Credentials,
+        forwarding::{Dial, DialFuture},
+        relay::dial_member,
+        stream::BusStream,
     },
+    routing::{Peer, PeerIndex},
 };
 use rondache_protocol::bus::{
     forward::{Invalidation, kind},

@@ -8,7 +8,7 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
 };
 
 use parking_lot::Mutex;
@@ -17,12 +17,12 @@ use rondache_commands::{
     executor::execute::{Executor, ThreadResources},
     handlers::ctx::BlockingContext,
 };
+use rondache_memory::budget::InFlightCharge;
 use rondache_node::{
     Node,
-    memory::budget::InFlightCharge,
-    peers::{problems, routing::Route},
     session::{Session, caller::Caller},
 };
+use rondache_peers::{problems, routing::Route, status::ReplicationCount};
 use rondache_protocol::{
     bus::{
         codec,
@@ -238,7 +238,7 @@ impl Applier {
         let applied = frame.apply_all(Records::new(records), Some(&mut parts));
         self.charge.set_if_large(parts.capacity());
         frame.inbound.parts = parts;
-        self.replication.stats.applied.fetch_add(std::mem::take(&mut self.scratch.applied), Relaxed);
+        self.replication.stats.add(ReplicationCount::Applied, std::mem::take(&mut self.scratch.applied));
         applied?;
         if self.scratch.out.capacity() > REPLY_BUFFER_RETAINED_MAX {
             self.scratch.out = Vec::new();
@@ -392,9 +392,9 @@ impl FrameApplier<'_, '_, '_> {
             }
             at
         });
-        self.replication.stats.refused.fetch_add(1, Relaxed);
+        self.replication.stats.add(ReplicationCount::Refused, 1);
         if reason == Refusal::Diverged {
-            self.replication.stats.diverged.fetch_add(1, Relaxed);
+            self.replication.stats.add(ReplicationCount::Diverged, 1);
             tracing::debug!(slot, ?at, "a replica differs from its owner");
             self.replication.node.cluster.problems.raise(
                 problems::ONE_TIME_PROBLEM_TTL,

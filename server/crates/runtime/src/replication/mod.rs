@@ -30,10 +30,9 @@ use std::{
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use rondache_cluster::storage::Event;
-use rondache_node::{
-    Node,
-    peers::{problems, status::ReplicationStats},
-};
+use rondache_node::Node;
+use rondache_peers::status::ReplicationCount;
+use rondache_peers::{problems, status::ReplicationStats};
 use rondache_protocol::bus::{
     identity::Identity,
     replicate::{Ack, Acks, Refusal, ReplicateError, SlotPosition},
@@ -193,10 +192,10 @@ impl Replication {
     /// Counts a slot's event in the statistics, and sends it to the coordinator.
     pub(crate) fn report_event(&self, slot: u16, event: Event) {
         match event {
-            Event::Synced { .. } => self.stats.copies_synced.fetch_add(1, Relaxed),
-            Event::Lost { .. } => self.stats.copies_lost.fetch_add(1, Relaxed),
-            _ => 0,
-        };
+            Event::Synced { .. } => self.stats.add(ReplicationCount::CopiesSynced, 1),
+            Event::Lost { .. } => self.stats.add(ReplicationCount::CopiesLost, 1),
+            _ => {}
+        }
         // This fails only while the node shuts down.
         let _ = self.events.send((slot, event));
     }

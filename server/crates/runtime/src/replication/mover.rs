@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_peers::status::ReplicationCount;
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 use rondache_store::{
     SHARDS,
@@ -201,7 +202,7 @@ impl Mover {
             self.windows.len() - 1
         });
         self.windows[at].1.note_sent(outgoing.last_position(), bytes, now_ms);
-        self.replication.stats.copied_bytes.fetch_add(bytes as u64, Relaxed);
+        self.replication.stats.add(ReplicationCount::CopiedBytes, bytes as u64);
         Step::Sent
     }
 
@@ -215,7 +216,7 @@ impl Mover {
                 self.replication.node.store.with_slot_control(slot, |control| control.begin_fill(&outgoing, now_ms));
             match began {
                 Some(true) => {
-                    self.replication.stats.copies_begun.fetch_add(1, Relaxed);
+                    self.replication.stats.add(ReplicationCount::CopiesBegun, 1);
                     self.start_copies_of_same_shard(slot, to, now_ms);
                     return Some((slot, to));
                 }
@@ -242,7 +243,7 @@ impl Mover {
             let is_new = node.store.with_slot_control(other, |control| {
                 fills.lock().contains(&(other, to)) && control.begin_fill(&outgoing, now_ms) == Some(true)
             });
-            stats.copies_begun.fetch_add(is_new.into(), Relaxed);
+            stats.add(ReplicationCount::CopiesBegun, is_new.into());
         }
     }
 

@@ -1,11 +1,9 @@
-//! Sends the eviction requests of a full replica to the owners. `memory/pressure.rs` decides how much is evicted.
+//! Sends the eviction requests of a full replica to the owners. `memory/src/pressure.rs` decides how much is evicted.
 
 use rondache_commands::executor::blocking;
-use rondache_node::{
-    Node,
-    memory::{pressure, pressure::EvictionDemand},
-    peers::problems,
-};
+use rondache_memory::pressure::{self, EvictionDemand};
+use rondache_node::Node;
+use rondache_peers::problems;
 use rondache_protocol::bus::replicate::{Ack, EVICTION_SHARE_ALL, put_ack};
 use rondache_store::replicate::outgoing::Outgoing;
 use tokio::sync::watch;

@@ -2,12 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use rondache_cluster::storage::{Data, EpochStartData, Event, HeldData, Order, Storage};
-use rondache_node::{peers::routing::Route, state::activity::IDLE_ROUND_MS};
+use rondache_node::state::activity::IDLE_ROUND_MS;
+use rondache_peers::{routing::Route, status::ReplicationCount};
 use rondache_protocol::bus::{
     changes::{ALL_DATABASES, ChangeList, FULL_FLUSH_HASH},
     codec,
@@ -151,7 +152,7 @@ impl NodeStorage {
                     Order::Fill(to) => replication.enqueue_slot_copy(slot, *to),
                     Order::Merge(theirs) => {
                         let deleted = control.merge_peer_changes(theirs, now_ms, clock::boot_ms());
-                        replication.stats.outdated_keys.fetch_add(deleted as u64, Relaxed);
+                        replication.stats.add(ReplicationCount::OutdatedKeys, deleted as u64);
                         must_invalidate_clients |= deleted > 0;
                         if theirs
                             .changes

@@ -1,39 +1,11 @@
 //! Kept keys: those that are never evicted.
 
-use crate::{DATABASES, SHARDS, Store};
+pub use rondache_vocabulary::options::EvictionExemptions;
+
+use crate::{SHARDS, Store};
 
 /// The buckets that one step of a [`KeptKeysMeter`] reads under a shard's lock.
 const STEP_BUCKETS: usize = 16;
-
-/// The databases and prefixes whose keys are never evicted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EvictionExemptions {
-    /// One bit for each database whose keys are all kept.
-    pub databases: u16,
-    /// Keys with these prefixes are kept in every database.
-    pub prefixes: Vec<String>,
-}
-
-impl EvictionExemptions {
-    /// Whether no key is exempt from eviction.
-    #[inline]
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.databases == 0 && self.prefixes.is_empty()
-    }
-
-    /// Whether all keys of a database are exempt from eviction.
-    #[must_use]
-    pub(crate) fn exempts_database(&self, db: usize) -> bool {
-        db < DATABASES && self.databases >> db & 1 == 1
-    }
-
-    /// Whether a key is exempt from eviction.
-    #[must_use]
-    pub fn has(&self, db: usize, key: &[u8]) -> bool {
-        self.exempts_database(db) || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
-    }
-}
 
 /// Measures the memory of the keys that are exempt from eviction, replicated ones included. It scans all shards again
 /// and again, because sampling would miss one huge list among millions of keys.

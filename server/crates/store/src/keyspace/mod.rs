@@ -24,6 +24,7 @@ use rondache_protocol::{
     bus::{changes::Kind as ChangeKind, identity::WriteId, replicate::SlotPosition},
     slot::Database,
 };
+pub use rondache_vocabulary::options::AccessPolicy;
 
 pub use self::{
     collection::CollectionMut,
@@ -82,20 +83,6 @@ pub enum ExpiryRole {
     Owner,
     /// The slot's owner decides. This node only hides an expired key, and deletes it when the owner's effect arrives.
     Replica,
-}
-
-/// How an access to a key is recorded for eviction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AccessPolicy {
-    /// The 24-bit clock contains the second of the last access.
-    Clock,
-    /// The 24-bit clock contains minutes and a logarithmic counter, as in Redis's LFU.
-    Lfu {
-        /// The higher this factor, the more accesses are needed to increment the counter.
-        log_factor: u32,
-        /// After this many minutes without an access, the counter is decremented.
-        decay_minutes: u32,
-    },
 }
 
 /// The context of one command, such as its database, time and client: see [`Keyspace::begin_command`].

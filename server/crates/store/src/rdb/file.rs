@@ -235,7 +235,7 @@ impl FileReader<'_> {
                 self.is_in_key = true;
                 match kind {
                     kind::MODULE => Record::Module { name: skip_module(input)?, key: Some(&self.key) },
-                    _ if !format.supports_type(kind) => return Err(FileErrorKind::Type(kind)),
+                    _ if !super::supports_type(format, kind) => return Err(FileErrorKind::Type(kind)),
                     _ => match decode::value(input, kind, format, limits)? {
                         Some(value) => Record::Key { db: self.db, key: &self.key, deadline_ms, value },
                         None => return Ok(ReadOutcome::Nothing),

@@ -24,6 +24,9 @@ mod zipmap;
 
 use std::borrow::Cow;
 
+pub use rondache_vocabulary::errors::RestoreError;
+pub use rondache_vocabulary::options::{Format, RestoreChecks};
+
 use self::input::Input;
 use crate::{entry::Value, object::Object, string::StringRef, types::limits::EncodingLimits, util::crc64};
 
@@ -34,37 +37,18 @@ const VERSION_OF_PLAIN_TYPES: u16 = 9;
 /// The latest version of Redis whose types are known: that of 8.8.
 const VERSION_REDIS_MAX: u16 = 14;
 
-/// Redis and Valkey store hashes with field deadlines in different ways, and neither reads the other's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    /// The format of Redis 7.4 and later.
-    Redis,
-    /// The format of Valkey 9 and later.
-    Valkey,
+/// Returns the format of an RDB version, or `None` if the version is unknown.
+fn format_of_version(version: u16) -> Option<Format> {
+    match version {
+        ..=VERSION_REDIS_MAX => Some(Format::Redis),
+        _ => (version == Format::Valkey.field_deadlines_version()).then_some(Format::Valkey),
+    }
 }
 
-impl Format {
-    /// The first version with field deadlines.
-    const fn field_deadlines_version(self) -> u16 {
-        match self {
-            Self::Redis => 12,
-            Self::Valkey => 80,
-        }
-    }
-
-    /// Returns the format of an RDB version, or `None` if the version is unknown.
-    fn of_version(version: u16) -> Option<Self> {
-        match version {
-            ..=VERSION_REDIS_MAX => Some(Self::Redis),
-            _ => (version == Self::Valkey.field_deadlines_version()).then_some(Self::Valkey),
-        }
-    }
-
-    /// Whether values with this type byte can be read.
-    fn supports_type(self, kind: u8) -> bool {
-        let last = if self == Self::Redis { kind::STREAM_5 } else { kind::VALKEY_HASH_DEADLINES };
-        kind <= kind::ZSET || (kind::HASH_ZIPMAP..=last).contains(&kind)
-    }
+/// Whether values with this type byte can be read.
+fn supports_type(format: Format, kind: u8) -> bool {
+    let last = if format == Format::Redis { kind::STREAM_5 } else { kind::VALKEY_HASH_DEADLINES };
+    kind <= kind::ZSET || (kind::HASH_ZIPMAP..=last).contains(&kind)
 }
 
 /// The type bytes of values.
@@ -126,21 +110,6 @@ impl RestoredValue<'_> {
     }
 }
 
-/// Why a payload is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreError {
-    /// The footer is missing, or has an unknown version or a wrong checksum.
-    #[error("ERR DUMP payload version or checksum are wrong")]
-    Footer,
-    /// The checksum is right, but the value is malformed or has an unknown type.
-    #[error("ERR Bad data format")]
-    Format,
-    /// The decompressed value exceeds [`RestoreChecks::expanded_len_max`], which the caller has set below its default.
-    /// The field is that limit.
-    #[error("the payload has more than {0} bytes when it is decompressed")]
-    TooLarge(usize),
-}
-
 /// Encodes a value as a DUMP payload. Leaves out fields that have expired by `now_ms`. `None` if nothing remains.
 #[must_use]
 pub fn dump(value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
@@ -183,7 +152,7 @@ pub fn relabel_unknown_version(payload: &[u8]) -> Option<Vec<u8>> {
     let (checked, checksum) = payload.split_last_chunk::<8>()?;
     let (body, version) = checked.split_last_chunk::<2>()?;
     let (version, valkey) = (u16::from_le_bytes(*version), Format::Valkey.field_deadlines_version());
-    if Format::of_version(version).is_some() || crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
+    if format_of_version(version).is_some() || crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
         return None;
     }
     let mut known = body.to_vec();
@@ -203,23 +172,6 @@ pub fn has_field_deadlines(payload: &[u8]) -> bool {
     matches!(payload, [kind::HASH_DEADLINES_PRE_GA..=kind::HASH_DEADLINES_LISTPACK, ..])
 }
 
-/// The checks of a payload. The value's format is always checked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RestoreChecks {
-    /// Whether a payload of an unknown version is refused. If not, it is accepted only with a type that Redis 7.2 has.
-    pub version: bool,
-    /// Whether the checksum must be right.
-    pub checksum: bool,
-    /// The limit for all decompressed strings together, in bytes.
-    pub expanded_len_max: usize,
-}
-
-impl RestoreChecks {
-    /// Enables all checks. A payload that decompresses to more than 512 MiB, the most that a client may send at once,
-    /// counts as malformed.
-    pub const ALL: Self = Self { version: true, checksum: true, expanded_len_max: 512 * 1024 * 1024 };
-}
-
 /// Decodes a DUMP payload.
 ///
 /// # Errors
@@ -231,7 +183,7 @@ pub fn restore(
 ) -> Result<RestoredValue<'static>, RestoreError> {
     let (body, format) = checked_body(payload, checks)?;
     let (kind, body) =
-        body.split_first().filter(|(kind, _)| format.supports_type(**kind)).ok_or(RestoreError::Format)?;
+        body.split_first().filter(|(kind, _)| supports_type(format, **kind)).ok_or(RestoreError::Format)?;
     let mut input = Input::of_payload(body, checks.expanded_len_max);
     let value = decode::value(&mut input, *kind, format, limits).ok().flatten().map(|value| match value {
         RestoredValue::String(bytes) => RestoredValue::String(bytes.into_owned().into()),
@@ -247,7 +199,7 @@ pub fn restore(
 fn checked_body(payload: &[u8], checks: RestoreChecks) -> Result<(&[u8], Format), RestoreError> {
     let (checked, checksum) = payload.split_last_chunk::<8>().ok_or(RestoreError::Footer)?;
     let (body, version) = checked.split_last_chunk::<2>().ok_or(RestoreError::Footer)?;
-    let format = Format::of_version(u16::from_le_bytes(*version));
+    let format = format_of_version(u16::from_le_bytes(*version));
     // Without the version check, accept an unknown version only for the type bytes that Redis 7.2 has. A higher type
     // byte may mean anything in an unknown version.
     if format.is_none() && (checks.version || body.first().is_some_and(|kind| *kind > kind::STREAM_3)) {

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 
 use rondache_protocol::bus::{identity::WriteId, replicate::WriteWithReply};
+pub use rondache_vocabulary::options::Retention;
 
 /// A longer reply is not stored. The client of a retry gets the error that the outcome is unknown.
 pub(crate) const REPLY_LEN_MAX: usize = 1024;
@@ -34,15 +35,6 @@ pub enum RetryStatus {
     Forgotten,
     /// The write was not executed.
     NotExecuted,
-}
-
-/// How long writes are remembered.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Retention {
-    /// The present time in ms, from a monotonic clock.
-    pub now_boot_ms: u64,
-    /// How long a write is remembered, in ms.
-    pub kept_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]

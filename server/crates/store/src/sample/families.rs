@@ -4,7 +4,7 @@
 //! `user:7:name` and `user:bob` both belong to `user:*`. Keys such as `user:bob:name` create one family per user. When
 //! these fill the table, they are merged into their parent prefix.
 
-use serde::{Deserialize, Serialize};
+pub use rondache_vocabulary::sample::Family;
 
 use super::miniatures::SampledKey;
 
@@ -29,43 +29,6 @@ pub enum MissCause {
     /// The key was never stored, or so long ago that the sample has forgotten it.
     #[default]
     NeverStored,
-}
-
-/// Estimates for the keys with one prefix.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Family {
-    /// The keys' common prefix. It is empty for the catch-all family.
-    pub prefix: String,
-    /// The number of stored keys.
-    pub keys: u64,
-    /// The keys' memory in bytes, without compression and replicas.
-    pub bytes: u64,
-    /// The keys that never expire.
-    pub keys_without_ttl: u64,
-    /// The keys that were not read since they were first stored, or came to this node.
-    pub keys_never_read: u64,
-    /// The reads that found their key.
-    pub hits: u64,
-    /// The reads that did not find their key.
-    pub misses: u64,
-    /// The misses of the sampled keys for each [`MissCause`]. Only their proportions count.
-    pub causes: [u64; 4],
-    /// How many times several clients have loaded the same key at once.
-    pub stampedes: u64,
-}
-
-impl Family {
-    /// Adds the figures of another node or family.
-    pub fn add(&mut self, other: &Self) {
-        self.keys += other.keys;
-        self.bytes += other.bytes;
-        self.keys_without_ttl += other.keys_without_ttl;
-        self.keys_never_read += other.keys_never_read;
-        self.hits += other.hits;
-        self.misses += other.misses;
-        self.causes = std::array::from_fn(|cause| self.causes[cause] + other.causes[cause]);
-        self.stampedes += other.stampedes;
-    }
 }
 
 #[derive(Debug, Default)]

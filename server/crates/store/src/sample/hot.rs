@@ -1,6 +1,6 @@
 //! The keys that are read most, by Space-Saving (Metwally et al., ICDT 2005) over a sample of the reads.
 
-use serde::{Deserialize, Serialize};
+pub use rondache_vocabulary::sample::HotKey;
 
 use super::miniatures::KeyId;
 
@@ -13,17 +13,6 @@ const WINDOW_MS: u64 = 5000;
 const SAMPLES_MIN: u32 = 4;
 /// A node reports this many hot keys at most.
 pub const HOT_KEYS_MAX: usize = 10;
-
-/// A key that is read often.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HotKey {
-    /// The key's database.
-    pub db: usize,
-    /// The key's name.
-    pub name: Vec<u8>,
-    /// The estimated reads per second.
-    pub reads_per_s: u64,
-}
 
 #[derive(Debug)]
 struct Counter {

@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 
 use hashbrown::HashTable;
+pub use rondache_vocabulary::sample::{SIMULATED_SIZES, UNLIMITED_SIZE_INDEX};
 
 use super::families::MissCause;
 use crate::{
@@ -19,11 +20,6 @@ use crate::{
     bucket::META_FREQUENCY,
     evict::{FREQUENCY_GHOST_HIT, GHOST_RATIO, SMALL_QUEUE_PERCENT, SMALL_QUEUE_PERCENT_MAX},
 };
-
-/// The number of miniatures, which are the simulated cache sizes.
-pub const SIMULATED_SIZES: usize = 8;
-/// The index of the simulated cache of unlimited size, which never evicts.
-pub const UNLIMITED_SIZE_INDEX: usize = SIMULATED_SIZES - 1;
 
 /// A set of miniatures (simulated cache sizes), with one bit for each.
 type MiniatureMask = u8;

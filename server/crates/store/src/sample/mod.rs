@@ -28,7 +28,7 @@ use std::{
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+pub use rondache_vocabulary::sample::SimulatedMisses;
 
 use self::{
     families::Families,
@@ -113,17 +113,6 @@ pub struct SamplerInputs {
     pub policy: Policy,
     /// Unix time in ms.
     pub now_ms: u64,
-}
-
-/// The result of simulating other cache sizes, scaled to all keys of the node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SimulatedMisses {
-    /// The misses at each size.
-    pub misses: [u64; SIMULATED_SIZES],
-    /// The number of stored keys in the sample.
-    pub keys: u64,
-    /// The number of real keys that each sampled key represents.
-    pub weight: u64,
 }
 
 impl Default for Sampler {

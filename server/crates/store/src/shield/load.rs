@@ -15,12 +15,10 @@
 //! All functions are transitions of this state. They get the time as an argument.
 
 use bitflags::bitflags;
+pub(crate) use rondache_vocabulary::shield::load::DELETE_TO_COMMIT_GRACE_MS;
+pub use rondache_vocabulary::shield::load::{Lease, WrappingTime};
 
 use super::rules::{LEASE_MS_MAX, RuleTimes};
-
-/// Some writers delete a key shortly before they commit to the origin. So a load that begins within this time after a
-/// deletion may still read the old value. A rule's `LAG` applies instead if it is longer.
-pub(crate) const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
 
 /// A client that has just seen a key, as with EXISTS, expects its GET to return a value. So for this time no GET of the
 /// key returns nil to trigger a reload. That holds for all connections, because a pool may send the GET on another one.
@@ -30,58 +28,6 @@ pub const EXISTENCE_SHOWN_GRACE_MS: u32 = 500;
 /// key (ms). It is short, because a lone client would be waiting for itself. With a connection pool, another connection
 /// asks within this time, and the normal `WAIT` applies.
 pub const OWN_LEASE_WAIT_MS: u32 = 25;
-
-/// The low 32 bits of a Unix time in ms. A [`LoadRecord`] is forgotten long before the value wraps.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WrappingTime(u32);
-
-impl WrappingTime {
-    const NEVER: Self = Self(0);
-
-    /// The moment at a Unix time in ms.
-    #[must_use]
-    pub(crate) fn from_unix_ms(unix_ms: u64) -> Self {
-        Self((unix_ms as u32).max(1))
-    }
-
-    /// The time since this moment, or 0 if it is in the future. `None` for `NEVER`.
-    fn age_ms(self, now: Self) -> Option<u32> {
-        (self != Self::NEVER).then(|| now.0.wrapping_sub(self.0).cast_signed().max(0).cast_unsigned())
-    }
-
-    /// The time left at `now` of a window of `window_ms` that begins at this moment. 0 for `NEVER`.
-    pub(super) fn left_ms(self, window_ms: u32, now: Self) -> u32 {
-        self.age_ms(now).map_or(0, |age_ms| window_ms.saturating_sub(age_ms))
-    }
-
-    /// The time from `earlier` to this moment. 0 if `earlier` is in fact later, or is `NEVER`.
-    pub(super) fn since_ms(self, earlier: Self) -> u32 {
-        earlier.age_ms(self).unwrap_or(0)
-    }
-
-    /// Whether `now` is less than `window_ms` after this moment. `false` for `NEVER`.
-    pub(super) fn is_within(self, window_ms: u32, now: Self) -> bool {
-        self.left_ms(window_ms, now) > 0
-    }
-
-    /// Whether this moment is later than another.
-    pub(super) fn is_after(self, other: Self) -> bool {
-        self != Self::NEVER && (other == Self::NEVER || self.0.wrapping_sub(other.0).cast_signed() > 0)
-    }
-
-    fn later_of(self, other: Self) -> Self {
-        if other.is_after(self) { other } else { self }
-    }
-
-    fn earlier_of(self, other: Self) -> Self {
-        if self.is_after(other) { other } else { self }
-    }
-
-    /// The moment that many ms later.
-    pub(crate) fn after_ms(self, ms: u32) -> Self {
-        Self(self.0.wrapping_add(ms).max(1))
-    }
-}
 
 bitflags! {
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -185,15 +131,6 @@ pub enum ReadVerdict {
     Wait(u32),
     /// The origin has no value. The client need not ask it again for this time in ms.
     Absent(u32),
-}
-
-/// A lease that has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
-    /// When the lease was granted.
-    pub given: WrappingTime,
-    /// Whether the lease had a token, which means that FETCH granted it.
-    pub has_token: bool,
 }
 
 /// What the shield concludes from a SET: whether the value may be outdated, and which load it completes.

@@ -24,7 +24,7 @@
 pub mod load;
 pub(crate) mod prefixes;
 pub(crate) mod records;
-pub mod rules;
 #[cfg(test)]
 mod simulation;
-pub mod tally;
+
+pub use rondache_vocabulary::shield::{rules, tally};

@@ -5,31 +5,9 @@
 //! collection has far more collisions than chance allows, it changes from XXH3, which is fast, to SipHash, which is
 //! designed to resist such attacks: see `MemberHasher`.
 
-use std::{hash::BuildHasher, sync::OnceLock};
-
-use siphasher::sip::SipHasher13;
+pub use rondache_vocabulary::hashing::{HashSeeds, KeyedHashBuilder, KeyedMap, init_hash_seeds};
+use rondache_vocabulary::hashing::{hash_seeds, keyed_sip_hasher};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-/// The secret seeds of the hash functions.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct HashSeeds {
-    /// The seed of XXH3.
-    pub fast: u64,
-    /// The key of SipHash.
-    pub strong: [u64; 2],
-}
-
-static HASH_SEEDS: OnceLock<HashSeeds> = OnceLock::new();
-
-/// Sets the hash functions' secret seeds, which are zero otherwise. Call it once, before anything is hashed. Returns
-/// `false` if they were already set or used.
-pub fn init_hash_seeds(keys: HashSeeds) -> bool {
-    HASH_SEEDS.set(keys).is_ok()
-}
-
-fn hash_seeds() -> &'static HashSeeds {
-    HASH_SEEDS.get_or_init(HashSeeds::default)
-}
 
 /// The hash function of a large collection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,26 +28,6 @@ impl MemberHasher {
         }
     }
 }
-
-fn keyed_sip_hasher() -> SipHasher13 {
-    let [key0, key1] = hash_seeds().strong;
-    SipHasher13::new_with_keys(key0, key1)
-}
-
-/// Creates hashers for maps whose keys clients choose.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct KeyedHashBuilder;
-
-impl BuildHasher for KeyedHashBuilder {
-    type Hasher = SipHasher13;
-
-    fn build_hasher(&self) -> SipHasher13 {
-        keyed_sip_hasher()
-    }
-}
-
-/// A hash map that uses keyed SipHash, so that clients who choose its keys cannot force collisions.
-pub type KeyedMap<K, V> = hashbrown::HashMap<K, V, KeyedHashBuilder>;
 
 #[cfg(test)]
 pub(super) mod tests {

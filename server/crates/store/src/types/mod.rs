@@ -8,10 +8,11 @@ pub mod hashing;
 pub mod hyperloglog;
 pub(crate) mod indexed;
 pub mod item;
-pub mod limits;
 pub mod list;
 pub(crate) mod packed;
 pub(crate) mod sample;
 pub mod set;
 pub mod stream;
 pub mod zset;
+
+pub use rondache_vocabulary::limits;

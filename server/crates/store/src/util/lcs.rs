@@ -1,17 +1,6 @@
 //! Longest common subsequence.
 
-use thiserror::Error;
-
-/// Why no subsequence was computed. The texts are those of Redis.
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub enum LcsError {
-    /// A string is longer than the table's 32-bit cells can count.
-    #[error("String too long for LCS")]
-    TooLong,
-    /// The table would take more memory than a client may send in one argument.
-    #[error("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")]
-    TooMuchMemory,
-}
+pub use rondache_vocabulary::errors::LcsError;
 
 /// A run of bytes that both strings have in common, as inclusive index ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Small pure helper functions.
 
 pub mod crc64;
-pub mod glob;
 pub mod lcs;
-pub mod number;
+
+pub use rondache_vocabulary::{glob, number};

@@ -128,7 +128,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ));
     }
     if let Some(client_name) = client_name {
-        ctx.session.client.facts.lock().name = client_name;
+        ctx.session.client.facts().name = client_name;
     }
     if let Some(version) = version {
         ctx.session.set_resp(version);
@@ -238,11 +238,11 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     session.db = 0;
     session.modes.no_touch = false;
     session.modes.reads_replicas = false;
-    session.client.facts.lock().is_readonly = false;
+    session.client.facts().is_readonly = false;
     session.modes.reply_mode = ReplyMode::On;
     session.log_out(&ctx.node.settings.load().users);
     {
-        let mut facts = session.client.facts.lock();
+        let mut facts = session.client.facts();
         facts.name.clear();
         (facts.db, facts.no_touch, facts.no_evict) = (0, false, false);
     }
@@ -257,7 +257,7 @@ fn select(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let db = parse_db_index(args, 1)?;
     check_may_select(ctx.node, ctx.session, db)?;
     ctx.session.db = db;
-    ctx.session.client.facts.lock().db = db;
+    ctx.session.client.facts().db = db;
     ctx.reply.ok();
     Ok(())
 }

@@ -5,10 +5,8 @@ pub mod sharing;
 #[cfg(test)]
 mod tests;
 
-use rondache_node::{
-    Node,
-    peers::catalog::Kind::{Library, Script},
-};
+use rondache_node::Node;
+use rondache_peers::catalog::Kind::{Library, Script};
 use rondache_protocol::command::{CommandSpec, Flags};
 use rondache_request::{
     args::Args,

@@ -18,10 +18,8 @@ use std::{
 
 use mlua::{Function, Value};
 use rondache_acl::user::User;
-use rondache_node::{
-    Node,
-    peers::{catalog, obstacles::ObstacleCause},
-};
+use rondache_node::Node;
+use rondache_peers::{catalog, obstacles::ObstacleCause};
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
     resp::writer::{ReplyWriter, RespVersion},
@@ -403,7 +401,7 @@ fn lock_all_shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 fn restore_selected_db(ctx: &mut Ctx<'_, '_>, db: usize) {
     if ctx.session.db != db {
         ctx.session.db = db;
-        ctx.session.client.facts.lock().db = db;
+        ctx.session.client.facts().db = db;
     }
     ctx.ks.select_db(db);
 }
@@ -658,7 +656,7 @@ impl ScriptRun<'_, '_, '_> {
     /// Whether shutdown may abort the script now. A script that has written gets until the shutdown timeout, because a
     /// snapshot must not contain only some of its writes.
     fn may_abort_for_shutdown(&self) -> bool {
-        let saves = &mut self.ctx.node.snapshots.state.lock().saves_at_end;
+        let saves = &mut self.ctx.node.snapshots.state().saves_at_end;
         if !self.has_written || *saves == Some(false) {
             return true;
         }

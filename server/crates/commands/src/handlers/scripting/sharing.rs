@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use rondache_node::{Node, peers::catalog::Kind};
+use rondache_node::Node;
+use rondache_peers::catalog::Kind;
 use rondache_request::error::CommandError;
 use rondache_script::{ScriptCache, flags::parse_shebang, parse_digest};
 
@@ -13,7 +14,7 @@ use super::run::load_libraries;
 /// interpreter.
 pub async fn apply_catalog_code_forever(node: Arc<Node>) {
     loop {
-        node.cluster.catalog.has_code.notified().await;
+        node.cluster.catalog.wait_for_code().await;
         let mut changes = node.cluster.catalog.take_code_changes();
         // Apply deletions first: a new library may reuse the function names of a deleted one.
         changes.sort_by_key(|(_, text)| text.is_some());

@@ -2,15 +2,20 @@
 
 use std::borrow::Cow;
 
-use rondache_config::{parameters, parameters::Parameter, rewrite, settings::Settings, source};
+use rondache_config::{
+    parameters::{self, Parameter},
+    rewrite,
+    settings::Settings,
+    source,
+};
 use rondache_node::{
-    peers::catalog::Kind,
     report::{
         audit::{Event, truncate_for_audit},
         logging,
     },
     tls::current::LoadedTlsConfig,
 };
+use rondache_peers::catalog::Kind;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -128,7 +133,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.node.apply_settings();
     } else {
         // The transaction's shards are locked, so the change cannot be applied here. The control thread applies it.
-        ctx.node.settings_changed.notify_one();
+        ctx.node.notify_settings_changed();
     }
     ctx.reply.ok();
     Ok(())

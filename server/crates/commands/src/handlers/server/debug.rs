@@ -1,9 +1,9 @@
 //! DEBUG: commands for tests.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::time::Duration;
 
+use rondache_clients::client::Client;
 use rondache_config::settings::{DebugCommandAccess, Settings};
-use rondache_node::clients::client::Client;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -57,7 +57,7 @@ pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         (b"sleep", 3) => return sleep(ctx, args),
         (b"set-active-expire", 3) => {
             let is_on = args.integer(2)? != 0;
-            ctx.node.housekeeping.expires_actively.store(is_on, Relaxed);
+            ctx.node.housekeeping.switch_active_expiry(is_on);
             ctx.reply.ok();
         }
         (b"set-disable-deny-scripts", 3) => {
@@ -73,7 +73,7 @@ pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         (b"pause-cron", 3) => {
             let pauses = args.integer(2)? != 0;
-            ctx.node.housekeeping.is_paused.store(pauses, Relaxed);
+            ctx.node.housekeeping.pause(pauses);
             ctx.reply.ok();
         }
         (b"object", 3 | 4) => return object(ctx, args),

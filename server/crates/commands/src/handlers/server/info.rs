@@ -6,12 +6,9 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
+use rondache_clients::{client::ClientFacts, hub::channels::SubscriptionKind};
 use rondache_config::{parameters, settings::EvictionPolicy, shield::show_prefix, sizes::human_size};
-use rondache_node::{
-    Node,
-    clients::{client::ClientFacts, hub::channels::SubscriptionKind},
-    report::stats::WorkerStats,
-};
+use rondache_node::{Node, report::stats::WorkerStats};
 use rondache_request::{REDIS_VERSION, args::Args, error::CommandResult, table};
 use rondache_system::{clock, os};
 use tikv_jemalloc_ctl::{epoch, stats};
@@ -133,14 +130,14 @@ fn server_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 
 fn clients_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let all = ctx.node.clients.all();
-    let count = |of: &dyn Fn(&ClientFacts) -> bool| all.iter().filter(|client| of(&client.facts.lock())).count();
-    let watched: usize = all.iter().map(|client| client.facts.lock().watched).sum();
+    let count = |of: &dyn Fn(&ClientFacts) -> bool| all.iter().filter(|client| of(&client.facts())).count();
+    let watched: usize = all.iter().map(|client| client.facts().watched).sum();
     let waiting = all.iter().map(|client| client.mailbox.waiting_bytes()).max().unwrap_or(0);
     let (blocking_keys, blocking_keys_on_nokey) = ctx.node.blocked.count_keys();
     report.field("connected_clients", all.len());
     report.field("cluster_connections", 0);
     report.field("maxclients", ctx.node.settings.load().clients_max);
-    let received = all.iter().map(|client| client.query.1.load(Relaxed)).max();
+    let received = all.iter().map(|client| client.query_buffer_bytes()).max();
     report.field("client_recent_max_input_buffer", received.unwrap_or(0));
     report.field("client_recent_max_output_buffer", waiting);
     report.field("blocked_clients", ctx.node.blocked_clients());
@@ -214,7 +211,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     sized("maxmemory", settings.maxmemory_bytes);
     sized("total_system_memory", os::machine_memory_bytes().unwrap_or(0));
     report.field("used_memory_peak_perc", format_args!("{:.2}%", ratio(figures.used, figures.peak) * 100.0));
-    report.field("used_memory_startup", ctx.node.startup_bytes.get().unwrap_or(&0));
+    report.field("used_memory_startup", ctx.node.startup_bytes());
     report.field("used_memory_overhead", overhead);
     report.field("used_memory_dataset", dataset);
     report.field("used_memory_dataset_perc", format_args!("{:.2}%", ratio(dataset, figures.used) * 100.0));
@@ -261,7 +258,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
         .add_zero_fields("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
     report.field("mem_allocator", "jemalloc");
     let (compaction, savings) = (&ctx.node.memory.compaction, ctx.node.store.savings());
-    report.field("active_defrag_running", u8::from(compaction.is_defragmenting.load(Relaxed)));
+    report.field("active_defrag_running", u8::from(compaction.is_defragmenting()));
     report.field("compressed_values", savings.values);
     report.field("compression_saved_bytes", savings.saved_bytes());
     report.field("compression_saved_bytes_human", human_size(savings.saved_bytes()));
@@ -281,28 +278,28 @@ fn stats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let sum = |of: &dyn Fn(&WorkerStats) -> u64| node.stats.sum(of);
     // Add this batch's counts below, because they are not in the worker's counters yet.
     let batch = ctx.ks.counts();
-    report.field("total_connections_received", node.stats.connections.load(Relaxed));
+    report.field("total_connections_received", node.stats.connections());
     report.field("total_commands_processed", sum(&|worker| worker.executed.get()));
     report.field("instantaneous_ops_per_sec", node.rates.commands.load(Relaxed));
     report.field("total_net_input_bytes", sum(&|worker| worker.bytes_in.get()));
     report.field("total_net_output_bytes", sum(&|worker| worker.bytes_out.get()));
     report.field("instantaneous_input_kbps", format_args!("{:.2}", node.rates.bytes_in.load(Relaxed) as f64 / KIB));
     report.field("instantaneous_output_kbps", format_args!("{:.2}", node.rates.bytes_out.load(Relaxed) as f64 / KIB));
-    report.field("rejected_connections", node.stats.connections_refused.load(Relaxed));
+    report.field("rejected_connections", node.stats.connections_refused());
     report.field("sync_full", 0);
     report.field("sync_partial_ok", 0);
     report.field("sync_partial_err", 0);
     report.field("expired_keys", sum(&|worker| worker.expired.get()) + batch.expired);
     report.field("expired_fields", sum(&|worker| worker.expired_fields.get()) + batch.expired_fields);
-    report.field("expire_cycle_cpu_milliseconds", node.housekeeping.busy_us.load(Relaxed) / 1000);
-    let stale_permille = node.housekeeping.stale_permille.load(Relaxed);
+    report.field("expire_cycle_cpu_milliseconds", node.housekeeping.busy_us() / 1000);
+    let stale_permille = node.housekeeping.stale_permille();
     report.field("expired_stale_perc", format_args!("{:.2}", stale_permille as f64 / 10.0));
-    report.field("expired_time_cap_reached_count", node.housekeeping.long_rounds.load(Relaxed));
+    report.field("expired_time_cap_reached_count", node.housekeeping.long_rounds());
     report.field("evicted_scripts", node.scripts.texts.evicted());
     report.field("evicted_keys", sum(&|worker| worker.evicted.get()) + batch.evicted);
-    report.field("evicted_clients", node.stats.clients_evicted.load(Relaxed));
-    report.field("active_defrag_hits", node.memory.compaction.moved_blocks.load(Relaxed));
-    report.field("compaction_cpu_milliseconds", node.memory.compaction.busy_us.load(Relaxed) / 1000);
+    report.field("evicted_clients", node.stats.clients_evicted());
+    report.field("active_defrag_hits", node.memory.compaction.moved_blocks());
+    report.field("compaction_cpu_milliseconds", node.memory.compaction.busy_ms());
     report.field("ttls_jittered", sum(&|worker| worker.ttls_jittered.get()) + batch.ttls_jittered);
     report.field("merged_reads", sum(&|worker| worker.merged_reads.get()));
     report.field("keyspace_hits", sum(&|worker| worker.hits.get()) + batch.hits);
@@ -340,7 +337,7 @@ fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("loading", u8::from(snapshots.is_loading()));
     report.field("async_loading", 0);
     if snapshots.is_loading() {
-        let [total, loaded] = [&snapshots.bytes_total, &snapshots.bytes_loaded].map(|bytes| bytes.load(Relaxed));
+        let (loaded, total) = snapshots.load_progress();
         let seconds = ctx.now_ms().saturating_sub(ctx.node.started_ms) / 1000;
         report.field("loading_start_time", ctx.node.started_ms / 1000);
         report.field("loading_total_bytes", total);
@@ -348,9 +345,9 @@ fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
         report.field("loading_loaded_perc", format_args!("{:.2}", loaded as f64 * 100.0 / total.max(1) as f64));
         report.field("loading_eta_seconds", (seconds * total.saturating_sub(loaded) / loaded.max(1)).max(1));
     }
-    let state = snapshots.state.lock();
+    let state = snapshots.state();
     let seconds = |time: Option<std::time::Duration>| time.map_or(-1, |time| time.as_secs() as i64);
-    let while_saving = |count: &std::sync::atomic::AtomicU64| if state.is_saving() { count.load(Relaxed) } else { 0 };
+    let (keys_saved, keys_total) = if state.is_saving() { snapshots.save_progress() } else { (0, 0) };
     report.field("rdb_changes_since_last_save", changes.abs_diff(state.saved_changes));
     report.field("rdb_bgsave_in_progress", u8::from(state.is_saving()));
     report.field("rdb_last_save_time", state.saved_ms.unwrap_or(ctx.node.started_ms) / 1000);
@@ -363,8 +360,8 @@ fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     );
     report.field("rdb_last_load_keys_expired", state.expired_keys);
     report.field("rdb_last_load_keys_loaded", state.loaded_keys);
-    report.field("current_save_keys_processed", while_saving(&snapshots.keys_saved));
-    report.field("current_save_keys_total", while_saving(&snapshots.keys_total));
+    report.field("current_save_keys_processed", keys_saved);
+    report.field("current_save_keys_total", keys_total);
     report.field("aof_last_rewrite_time_sec", -1);
     report.field("aof_current_rewrite_time_sec", -1);
     report.add_zero_fields(

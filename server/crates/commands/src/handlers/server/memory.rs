@@ -95,7 +95,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
     let integers = [
         ("peak.allocated", figures.peak),
         ("total.allocated", figures.used),
-        ("startup.allocated", ctx.node.startup_bytes.get().copied().unwrap_or(0)),
+        ("startup.allocated", ctx.node.startup_bytes()),
         ("clients.normal", waiting as u64),
         ("lua.caches", ctx.node.scripts.texts.count_and_bytes().1 as u64),
         ("functions.caches", ctx.node.scripts.libraries.all().code_bytes() as u64),

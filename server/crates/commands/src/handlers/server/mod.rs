@@ -64,7 +64,7 @@ fn flushall(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     flush(ctx, args, None)?;
     // Start a snapshot now. Otherwise a crash would bring the flushed keys back from the previous one.
     if !ctx.settings.snapshots.points.is_empty() {
-        ctx.node.snapshots.request_save(&mut ctx.node.snapshots.state.lock());
+        ctx.node.snapshots.request_save(&mut ctx.node.snapshots.state());
     }
     Ok(())
 }

@@ -26,11 +26,11 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     ctx.node.check_may_save()?;
     let (snapshots, client) = (&ctx.node.snapshots, ctx.session.client.id);
-    if snapshots.state.lock().is_saving_for_others(client) {
+    if snapshots.state().is_saving_for_others(client) {
         return Err(CommandError::err("Background save already in progress"));
     }
     if ctx.waiting.is_in_transaction_or_script() {
-        snapshots.request_save(&mut snapshots.state.lock());
+        snapshots.request_save(&mut snapshots.state());
         ctx.reply.simple("Background saving scheduled");
     } else {
         // Reply only once the snapshot has begun, so that it contains no write from after the reply.
@@ -42,7 +42,7 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `LASTSAVE`
 pub(super) fn lastsave(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
-    let saved_ms = ctx.node.snapshots.state.lock().saved_ms.unwrap_or(ctx.node.started_ms);
+    let saved_ms = ctx.node.snapshots.state().saved_ms.unwrap_or(ctx.node.started_ms);
     ctx.reply.integer((saved_ms / 1000) as i64);
     Ok(())
 }
@@ -67,7 +67,7 @@ pub(super) fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
             return Err(CommandError::err("Errors trying to SHUTDOWN. Check logs."));
         }
     }
-    ctx.node.snapshots.state.lock().saves_at_end = (saves || asks("nosave")).then_some(saves);
+    ctx.node.snapshots.state().saves_at_end = (saves || asks("nosave")).then_some(saves);
     tracing::info!(client = %ctx.session.client.addr, "shutting down because of SHUTDOWN");
     ctx.session.modes.closes = true;
     if asks("now") {

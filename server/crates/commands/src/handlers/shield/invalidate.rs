@@ -1,8 +1,6 @@
 //! INVALIDATE: deletes the keys with a prefix. Each run of the handler scans some keys. It runs again until this node's
 //! scan is complete.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use rondache_config::shield::check_no_wildcard;
 use rondache_request::{
     args::Args,
@@ -11,9 +9,6 @@ use rondache_request::{
 use rondache_store::{keyspace::invalidation::PrefixInvalidation, slots::SlotMask};
 
 use crate::handlers::ctx::Ctx;
-
-/// The progress of an unfinished INVALIDATE is forgotten if its next scan step does not run within this time (ms).
-const ABANDONED_AFTER_MS: u64 = 60_000;
 
 /// `INVALIDATE prefix`: replies with the number of deleted keys.
 pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
@@ -25,19 +20,14 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     // This handler runs once per scan step, so it needs an id to find its progress. The id is the write id if there is
     // one. Otherwise it is the client's id with its count of received bytes, which is the same in every step.
     let client = &ctx.session.client;
-    let id = ctx
-        .ks
-        .command_context()
-        .write_id
-        .map_or((client.id, client.bytes_in.load(Relaxed)), |id| (id.origin, id.number));
-    let walks = &ctx.node.invalidations;
-    walks.retain(|_, (_, stepped_ms)| now_ms < *stepped_ms + ABANDONED_AFTER_MS);
-    let begun = walks.remove(&id).map(|(_, (walk, _))| walk).filter(|walk| walk.prefix() == prefix);
+    let id =
+        ctx.ks.command_context().write_id.map_or((client.id, client.received_bytes()), |id| (id.origin, id.number));
+    let begun = ctx.node.resume_invalidation(id, now_ms).filter(|walk| walk.prefix() == prefix);
     let mut walk = begun.unwrap_or_else(|| {
         PrefixInvalidation::new(prefix, ctx.slots_requested_by_entry_node().unwrap_or_else(SlotMask::all))
     });
     if !ctx.ks.invalidate_prefix_step(&mut walk) {
-        walks.insert(id, (walk, now_ms));
+        ctx.node.suspend_invalidation(id, walk, now_ms);
         return Err(CommandError::Pending);
     }
     if ctx.ks.command_context().write_id.is_some() && ctx.ks.database().whole_slot().is_none() {

@@ -1,7 +1,7 @@
 //! SHIELD: manages the rules that protect keys, and reports their statistics.
 
 use rondache_config::shield::{check_no_wildcard, check_prefix_len, formatted_options, rebuild_rules, set_option};
-use rondache_node::peers::catalog::{Kind, SHIELD_RULES};
+use rondache_peers::catalog::{Kind, SHIELD_RULES};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},

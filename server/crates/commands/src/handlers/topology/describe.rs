@@ -1,10 +1,11 @@
 //! INFO, MYID, MYSHARDID, LINKS, STATUS: the cluster's state.
 
-use std::{fmt::Write as _, sync::atomic::Ordering::Relaxed};
+use std::fmt::Write as _;
 
-use rondache_node::peers::status::{ClusterStatus, GossipStats, MemberState};
+use rondache_peers::status::{GossipCount, GossipStats};
 use rondache_protocol::slot::SLOTS;
 use rondache_request::error::{CommandError, CommandResult};
+use rondache_status::{ClusterStatus, MemberState};
 
 use super::replicas;
 use crate::handlers::ctx::Ctx;
@@ -40,8 +41,8 @@ fn cluster_info_fields(status: &ClusterStatus, gossip: &GossipStats) -> Vec<(&'s
         ("cluster_size", size.to_string()),
         ("cluster_current_epoch", status.epoch.to_string()),
         ("cluster_my_epoch", status.epoch.to_string()),
-        ("cluster_stats_messages_sent", gossip.datagrams_sent.load(Relaxed).to_string()),
-        ("cluster_stats_messages_received", gossip.datagrams_received.load(Relaxed).to_string()),
+        ("cluster_stats_messages_sent", gossip.get(GossipCount::DatagramsSent).to_string()),
+        ("cluster_stats_messages_received", gossip.get(GossipCount::DatagramsReceived).to_string()),
         ("total_cluster_links_buffer_limit_exceeded", "0".to_owned()),
         ("cluster_id", status.cluster_id.clone()),
         ("cluster_name", status.cluster_name.clone()),
@@ -120,7 +121,7 @@ pub(super) fn status(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use rondache_node::peers::status::three_nodes;
+    use rondache_status::three_nodes;
 
     use super::*;
     use crate::executor::harness::Harness;
@@ -173,7 +174,7 @@ mod tests {
         let mut harness = Harness::on_redirect_port();
         assert_eq!(harness.run("CLUSTER LINKS"), "*0|");
         let mut status = three_nodes();
-        status.links.push(rondache_node::peers::status::LinkStatus {
+        status.links.push(rondache_status::LinkStatus {
             node: "x".to_owned(),
             is_outgoing: true,
             since_ms: 5,

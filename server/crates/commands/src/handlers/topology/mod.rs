@@ -9,15 +9,13 @@ mod replicas;
 mod slot_stats;
 mod slots;
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use rondache_config::parameters;
-use rondache_node::peers::status::MemberStatus;
 use rondache_protocol::{bus::identity::NodeId, slot::SLOTS};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
+use rondache_status::MemberStatus;
 
 pub(super) use self::{replicas::reported_master_addr, slots::replica_members};
 use super::{
@@ -55,7 +53,7 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         "status" => return describe::status(ctx),
         "stop" => {
             tracing::info!(client = %ctx.session.client.addr, "the whole cluster was told to stop");
-            ctx.node.cluster.control.stops_all.store(true, Relaxed);
+            ctx.node.cluster.control.stop_all();
             ctx.node.stop();
             ctx.reply.ok();
         }
@@ -135,7 +133,7 @@ fn asking(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 /// `READONLY`
 fn readonly(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.session.modes.reads_replicas = true;
-    ctx.session.client.facts.lock().is_readonly = true;
+    ctx.session.client.facts().is_readonly = true;
     ctx.reply.ok();
     Ok(())
 }
@@ -143,7 +141,7 @@ fn readonly(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 /// `READWRITE`
 fn readwrite(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.session.modes.reads_replicas = false;
-    ctx.session.client.facts.lock().is_readonly = false;
+    ctx.session.client.facts().is_readonly = false;
     ctx.reply.ok();
     Ok(())
 }

@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use rondache_node::peers::status::{ClusterStatus, MemberStatus};
+use rondache_status::{ClusterStatus, MemberStatus};
 
 use super::slots;
 use crate::handlers::ctx::Ctx;
@@ -57,7 +57,7 @@ pub(in crate::handlers) fn reported_master_addr(ctx: &Ctx<'_, '_>, status: &Clus
 
 #[cfg(test)]
 mod tests {
-    use rondache_node::peers::status::three_nodes;
+    use rondache_status::three_nodes;
 
     use super::*;
     use crate::executor::harness::Harness;

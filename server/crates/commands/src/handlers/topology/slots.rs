@@ -4,12 +4,12 @@ use std::{fmt::Write as _, net::SocketAddr};
 
 use rondache_cluster::member::{ClientAddrs, WEIGHT_ONE};
 use rondache_config::ports::ClientPorts;
-use rondache_node::peers::status::{ClusterStatus, MemberState, MemberStatus, SlotRange};
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
+use rondache_status::{ClusterStatus, MemberState, MemberStatus, SlotRange};
 use rondache_system::clock;
 
 use super::replicas::{self, reported_master_addr};
@@ -345,7 +345,7 @@ fn own_reachable_addr(ctx: &Ctx<'_, '_>, choose: impl FnOnce(ClientPorts) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use rondache_node::peers::status::{MemberState, three_nodes};
+    use rondache_status::{MemberState, three_nodes};
 
     use super::*;
     use crate::executor::harness::Harness;
@@ -419,7 +419,7 @@ mod tests {
     fn other_members_are_listed_with_their_state() {
         let mut harness = Harness::on_redirect_port();
         let mut status = three_nodes();
-        status.members[2].state = rondache_node::peers::status::MemberState::Dead;
+        status.members[2].state = rondache_status::MemberState::Dead;
         harness.node().cluster.status.publish(status);
         let text = harness.run_flattened("CLUSTER NODES");
         let lines: Vec<&str> = text.lines().collect();

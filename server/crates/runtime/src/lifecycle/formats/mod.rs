@@ -11,12 +11,12 @@ mod examples;
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
 use rondache_acl::user::User;
-use rondache_cluster::restart::SnapshotHeader;
 use rondache_cluster::{
     membership::{
         GossipItem,
         seal::{DatagramKey, Sealer},
     },
+    restart::SnapshotHeader,
     table::{Claim, Row, SlotTable},
 };
 use rondache_commands::executor::harness::Harness;
@@ -24,11 +24,10 @@ use rondache_config::{
     parameters,
     settings::{DebugCommandAccess, Settings},
 };
-use rondache_node::peers::{
+use rondache_peers::{
     bus::control::{Answer, CONTROL_FRAME_KIND, Control, QUESTION_FRAME_KIND, Question},
     catalog::{Catalog, explicitly_configured_items},
-    saved,
-    saved::SavedCluster,
+    saved::{self, SavedCluster},
 };
 use rondache_protocol::{
     bus::{

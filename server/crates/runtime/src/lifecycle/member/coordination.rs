@@ -20,18 +20,15 @@ use rondache_cluster::{
     storage::Event as StorageEvent,
 };
 use rondache_config::{cluster as config, settings::Settings as NodeSettings};
-use rondache_node::{
-    Node,
-    peers::{
-        bus::control::Control,
-        catalog::Catalog,
-        problems,
-        routing::{Peer, read_routes::ReadRouteInputs},
-        shared_catalog::Outbox,
-        thread::net::{JoinedAs, JoinedCluster},
-        version,
-    },
-    report::audit::Event,
+use rondache_node::{Node, report::audit::Event};
+use rondache_peers::{
+    bus::control::Control,
+    catalog::Catalog,
+    problems,
+    routing::{Peer, read_routes::ReadRouteInputs},
+    shared_catalog::Outbox,
+    thread::net::{JoinedAs, JoinedCluster},
+    version,
 };
 use rondache_protocol::bus::identity::{Identity, NodeId};
 use rondache_store::DATABASES;
@@ -191,9 +188,9 @@ impl Coordination {
             joined.role != JoinedAs::Member,
             &self.node.settings,
         );
-        self.node.settings_changed.notify_one();
+        self.node.notify_settings_changed();
         self.node.cluster.control.notify_settings_changed();
-        *self.node.cluster.control.membership.lock() = Some((joined.facts.id, self.run, Vec::new()));
+        self.node.cluster.control.enter_cluster(joined.facts.id, self.run);
         self.begin_restart(joined.facts.id, joined.role);
         self.view_changed(view);
         self.storage.publish_routes();
@@ -260,9 +257,8 @@ impl Coordination {
         update_peers_from_view(&view, &self.replication);
         self.node.cluster.catalog.on_view_change(&view);
         self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| NodeRun::of(&me.info));
-        if let Some((_, me, members)) = &mut *self.node.cluster.control.membership.lock() {
-            (*me, *members) = (self.run, view.live().filter_map(|member| NodeRun::of(&member.info)).collect());
-        }
+        let members = view.live().filter_map(|member| NodeRun::of(&member.info)).collect();
+        self.node.cluster.control.update_members(self.run, members);
         let question = Control::Catalog(self.node.cluster.catalog.sync_request());
         let new = other_live_members(&view, &self.node).filter(|identity| !before.is_alive(identity));
         self.outputs.push(Output::Send(new.collect(), question));
@@ -331,7 +327,7 @@ impl Coordination {
             Control::Next => tracing::info!("a message of version 3 has arrived"),
             Control::Survey(message) => self.node.survey.receive(from, message),
             Control::Restart(RestartMessage::Stop) => {
-                self.node.cluster.control.stops_all.store(true, Relaxed);
+                self.node.cluster.control.stop_all();
                 self.node.cluster.control.request_leave();
             }
             Control::Restart(RestartMessage::Ready) => self.on_member_stopping(from, None),
@@ -367,7 +363,7 @@ impl Coordination {
         // Check compatibility again, because the cluster version may have been raised while this node was joining.
         if let (1.., Err(reason)) = (cluster.version, version::check_compatible(cluster.version, cluster.versions)) {
             tracing::error!("{reason}");
-            self.node.cluster.control.loss.get_or_init(|| reason);
+            self.node.cluster.control.record_loss(reason);
             return self.node.shutdown.cancel();
         }
         let differing = self.node.cluster.catalog.apply_agreed_config(&self.view, &self.node.settings);

@@ -6,10 +6,7 @@
 //!
 //! If no member stays, the nodes [stop together](super::stop) instead.
 
-use std::{
-    sync::atomic::Ordering::Relaxed,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use rondache_cluster::{
     member::{Member, Standing},
@@ -65,7 +62,7 @@ impl Coordination {
             return;
         }
         let (held, began) = (self.coordinator.count_slots_blocking_leave(), clock::instant());
-        let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
+        let stops_all = self.node.cluster.control.stops_all();
         if stops_all {
             self.broadcast(RestartMessage::Stop);
         } else {
@@ -102,12 +99,12 @@ impl Coordination {
         // need this node's changes.
         let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
         let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > STALL_TIMEOUT;
-        let checks = self.node.cluster.control.readyz_refusals.load(Relaxed).min(READYZ_FAILURE_THRESHOLD);
-        let visits = (self.node.stats.connections.load(Relaxed), checks);
+        let checks = self.node.cluster.control.readyz_refusals().min(READYZ_FAILURE_THRESHOLD);
+        let visits = (self.node.stats.connections(), checks);
         let is_quiet = departure.visits.unchanged_for(visits) >= DRAIN_QUIET_PERIOD
             && [0, READYZ_FAILURE_THRESHOLD].contains(&checks);
         let is_done = if held > 0 { is_stuck } else { is_quiet || clock::since(departure.began) >= DRAIN_TIMEOUT };
-        let stops_all = self.node.cluster.control.stops_all.load(Relaxed);
+        let stops_all = self.node.cluster.control.stops_all();
         let is_last = stayed.is_empty() && (!misses_members || is_done && self.view.has_quorum());
         if is_last || self.stop.has_stopped_serving() {
             if !self.tick_stop() {
@@ -119,7 +116,7 @@ impl Coordination {
             }
             return self.stop.cancel_stop();
         } else if held == 0 {
-            self.node.snapshots.state.lock().parting = Some(ClusterExit::Left(stayed.into_iter().flatten().collect()));
+            self.node.snapshots.state().parting = Some(ClusterExit::Left(stayed.into_iter().flatten().collect()));
         } else {
             let table = self.coordinator.table();
             let is_lost = |slot: &u16| table.owner(*slot) == Some(me) && table.replicas(*slot).next().is_none();
@@ -130,7 +127,7 @@ impl Coordination {
                 held - lost
             );
             tracing::error!("{loss}");
-            self.node.cluster.control.loss.get_or_init(|| loss);
+            self.node.cluster.control.record_loss(loss);
         }
         self.report_losses(true);
         self.coordinator.stop_accepting_slots();

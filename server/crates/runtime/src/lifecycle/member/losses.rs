@@ -1,9 +1,10 @@
 //! Reports data lost in failovers and partitions. One fault affects thousands of slots, but gets a single report.
 
-use std::{mem::replace, sync::atomic::Ordering::Relaxed};
+use std::mem::replace;
 
 use rondache_cluster::coordinator::progress::Failovers;
-use rondache_node::peers::problems::DataLossKind;
+use rondache_peers::status::ReplicationCount;
+use rondache_status::problems::DataLossKind;
 
 use super::coordination::Coordination;
 
@@ -18,7 +19,7 @@ impl Coordination {
     /// Reports new failovers and data loss once their counters have stopped growing, or at once if `is_last` is set.
     pub(super) fn report_losses(&mut self, is_last: bool) {
         let Failovers { firm, provisional, cold, unproven, lost } = self.coordinator.failovers();
-        let outdated_keys = self.replication.stats.outdated_keys.load(Relaxed);
+        let outdated_keys = self.replication.stats.get(ReplicationCount::OutdatedKeys);
         let counts = [firm + provisional, cold, unproven, lost, outdated_keys, self.storage.doubtful_keys];
         if replace(&mut self.counted.seen, counts) != counts && !is_last || self.counted.reported == counts {
             return;

@@ -9,24 +9,19 @@
 //! The protocol for partitions cannot join the two clusters, because they share no history and no hash seed. Starting
 //! again costs one cluster its keys, but adds no state to the ownership of slots.
 
-use std::{
-    fs, io,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{fs, io, sync::Arc, time::Duration};
 
-use rondache_node::{
-    Node,
-    peers::{
-        bus::{
-            control::{Answer, ClusterDescription, Control, OutdatedKeys, Question},
-            credentials::{AddressCheck, Credentials},
-            dial::ask,
-        },
-        problems, saved,
-        saved::{SavedCluster, SavedMember},
-        thread::net::{ClusterMergeStep, ClusterNet},
+use rondache_node::Node;
+use rondache_peers::{
+    bus::{
+        control::{Answer, ClusterDescription, Control, OutdatedKeys, Question},
+        credentials::{AddressCheck, Credentials},
+        dial::ask,
     },
+    problems,
+    saved::{self, SavedCluster, SavedMember},
+    status::ReplicationCount,
+    thread::net::{ClusterMergeStep, ClusterNet},
 };
 use rondache_protocol::{bus::changes::Change, slot::SLOTS};
 use rondache_store::{observer::Observer, replicate::Role};
@@ -75,7 +70,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
                 let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
                 net.links.send_all(others, &Control::Yield(Box::new(winner.clone())));
                 sleep(MERGE_MESSAGE_DELAY).await;
-                node.cluster.control.winner.get_or_init(|| winner);
+                node.cluster.control.record_winner(winner);
                 return node.shutdown.cancel();
             }
         }
@@ -99,7 +94,7 @@ fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
             }
         });
     }
-    node.cluster.replication_stats.outdated_keys.fetch_add(keys as u64, Relaxed);
+    node.cluster.replication_stats.add(ReplicationCount::OutdatedKeys, keys as u64);
     if keys > 0 && node.hub.interest().is_tracking() {
         node.hub.on_all_invalidated(0, None);
     }

@@ -42,19 +42,16 @@ use rondache_cluster::{
     membership::GossipSettings,
 };
 use rondache_config::cluster::ClusterSettings;
-use rondache_node::{
-    Node,
-    peers::{
-        bus::{credentials::AddressCheck, listener::OnRefusal},
-        own_addrs, saved,
-        saved::ClusterFile,
-        status::RELEASE,
-        thread as cluster_thread,
-        thread::{Options, Sockets, joining::ClusterSearch, net::ClusterNet, seeds::Seed},
-    },
-    report::audit::Event,
+use rondache_node::{Node, report::audit::Event, state::meter::MemoryMeter};
+use rondache_peers::{
+    bus::{credentials::AddressCheck, listener::OnRefusal},
+    own_addrs,
+    saved::{self, ClusterFile},
+    thread as cluster_thread,
+    thread::{Options, Sockets, joining::ClusterSearch, net::ClusterNet, seeds::Seed},
 };
 use rondache_protocol::slot::SLOTS;
+use rondache_status::RELEASE;
 
 use self::coordination::Coordination;
 use crate::{
@@ -155,7 +152,7 @@ pub(crate) fn start(
         on_refusal: refusal_audit_callback(node),
         stats: node.cluster.gossip_stats.clone(),
         problems: node.cluster.problems.clone(),
-        memory: node.memory.clone(),
+        memory: Arc::new(MemoryMeter(node.memory.clone())),
         shutdown: node.shutdown.clone(),
     })?;
     keep_credentials_updated(node, &started.net);
@@ -195,7 +192,7 @@ pub(crate) fn start(
 /// # Errors
 /// The file in which the node saves its cluster cannot be replaced.
 pub fn finish_merge(node: &Arc<Node>) -> io::Result<bool> {
-    let Some(winner) = node.cluster.control.winner.get() else { return Ok(false) };
+    let Some(winner) = node.cluster.control.winner() else { return Ok(false) };
     merge::switch_to_winning_cluster(node, winner, member_address_check(node))?;
     Ok(!node.cluster.control.is_leaving())
 }

@@ -2,16 +2,14 @@
 
 use std::{
     collections::HashMap,
-    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
 use rondache_cluster::member::View;
-use rondache_node::{
-    Node,
-    peers::status::{MemberReport, MemberStatus},
-};
+use rondache_node::Node;
+use rondache_peers::status::ReplicationCount;
 use rondache_protocol::bus::identity::Identity;
+use rondache_status::{MemberReport, MemberStatus};
 use rondache_system::clock;
 
 use crate::replication::Replication;
@@ -30,10 +28,10 @@ fn own_report(node: &Node, replication: &Replication) -> MemberReport {
         memory_bytes_max: node.settings.load().maxmemory_bytes,
         saved_bytes: node.store.savings().saved_bytes(),
         lag_ms: replication.lag(now_ms).ms,
-        copied_bytes: replication.stats.copied_bytes.load(Relaxed),
+        copied_bytes: replication.stats.get(ReplicationCount::CopiedBytes),
         has_dropped_changes: node.store.changes().has_dropped_changes(),
         now_ms,
-        pulse: *node.survey.pulse.lock(),
+        pulse: node.survey.pulse(),
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,29 +15,21 @@ use rondache_cluster::{
     restart::{NodeRun, Offer, RestartMessage, RestoreSources, SlotBits},
     storage::{Order, Storage},
 };
-use rondache_node::{
-    Node,
-    peers::{
-        catalog::Catalog,
-        problems::{self, DataLossKind},
-        thread::net::JoinedAs,
-    },
-    report::logging,
-};
+use rondache_node::{Node, report::logging};
+use rondache_peers::{catalog::Catalog, problems, thread::net::JoinedAs};
 use rondache_protocol::bus::{
     changes::{ALL_DATABASES, Change, ChangeList, Kind},
     identity::{ClusterId, Identity},
 };
+use rondache_status::problems::DataLossKind;
 use rondache_store::DATABASES;
 use rondache_system::clock;
 use tokio::sync::{Mutex, oneshot};
 
 use super::coordination::{Coordination, Output, TICK};
 use crate::lifecycle::snapshots::{
-    files,
-    files::{FoundSnapshot, LastRun, LastRunFiles, LoadScope, MissedStop},
-    loading,
-    loading::LoadError,
+    files::{self, FoundSnapshot, LastRun, LastRunFiles, LoadScope, MissedStop},
+    loading::{self, LoadError},
 };
 
 /// How often a restarting node announces to the members which slots its snapshot contains.
@@ -93,9 +85,9 @@ enum Phase {
 
 impl Restart {
     pub(super) fn new(node: &Node, last_run_files: LastRunFiles) -> Self {
-        node.snapshots.is_restarting.store(true, Relaxed);
-        node.snapshots.is_loading.store(last_run_files.is_alone && last_run_files.snapshot.is_some(), Relaxed);
-        node.snapshots.state.lock().run_at_start = LastRun::read_recorded_run(&node.settings.load());
+        node.snapshots.begin_restart();
+        node.snapshots.publish_is_loading(last_run_files.is_alone && last_run_files.snapshot.is_some());
+        node.snapshots.state().run_at_start = LastRun::read_recorded_run(&node.settings.load());
         Self {
             last_run_files,
             is_founder: false,
@@ -157,7 +149,7 @@ impl Coordination {
         let has_keys =
             restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
         // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
-        let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members.load(Relaxed);
+        let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members();
         if restart.phase == Phase::Vacant { has_keys && may_have_begun } else { restart.may_hold_outdated_keys() }
     }
 
@@ -232,7 +224,7 @@ impl Coordination {
         let restart = &mut self.restart;
         restart.generations.extend(self.view.live().map(|member| member.info.identity.generation));
         // Do not go on with the restart if the node is leaving before it has served. Its snapshot then stays valid.
-        if self.departure.is_some() && self.node.snapshots.is_restarting.load(Relaxed) {
+        if self.departure.is_some() && self.node.snapshots.is_restarting() {
             return;
         }
         // Send no `Offer` until a standalone `dump.rdb` is loaded. That file provides all slots, which an `Offer`
@@ -286,7 +278,7 @@ impl Coordination {
         };
         let waited = clock::since(restart.last_offer_at);
         let awaits_members = waited < patience && !awaited.is_empty();
-        node.snapshots.awaits_members.store(awaits_members, Relaxed);
+        node.snapshots.publish_awaits_members(awaits_members);
         if awaits_members && waited >= BRIEF_MEMBER_WAIT {
             node.cluster.problems.raise(
                 SNAPSHOT_OFFER_INTERVAL,
@@ -316,7 +308,7 @@ impl Coordination {
             );
         };
         self.restart.loaded = (found.load_scope() == LoadScope::Once).then(|| found.file.clone());
-        self.node.snapshots.is_loading.store(true, Relaxed);
+        self.node.snapshots.publish_is_loading(true);
         let (node, slots, (done, outcome)) = (self.node.clone(), filled.clone(), oneshot::channel());
         self.outputs
             .push(Output::Job(Box::new(move || _ = done.send(load_slots_from_snapshot(&node, &found, &slots)))));
@@ -334,7 +326,7 @@ impl Coordination {
             .for_each(|slot| self.node.store.with_slot_control(slot, |control| control.drop_unused_snapshot_keys()));
         self.restart.loaded.take_if(|_| !is_loaded);
         self.claim_vacant_slots(slots, is_loaded);
-        self.node.snapshots.is_loading.store(self.restart.is_alone(), Relaxed);
+        self.node.snapshots.publish_is_loading(self.restart.is_alone());
     }
 
     /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports unusable
@@ -350,7 +342,7 @@ impl Coordination {
         if count > 0 {
             self.begin_serving();
         }
-        if count == 0 || self.node.snapshots.is_restarting.load(Relaxed) {
+        if count == 0 || self.node.snapshots.is_restarting() {
             return;
         }
         if was_keeping_keys && !has_keys {
@@ -373,7 +365,7 @@ impl Coordination {
     fn complete_restart(&mut self) {
         self.restart.phase = Phase::Opened(clock::instant());
         self.restart.offers.clear();
-        self.node.snapshots.awaits_members.store(false, Relaxed);
+        self.node.snapshots.publish_awaits_members(false);
         self.discard_snapshot_if_outdated(false);
         // Report an unusable snapshot as a problem, not as data loss. Every slot has an owner by now, so other members
         // have the snapshot's keys, or have already reported their loss.
@@ -381,7 +373,7 @@ impl Coordination {
             self.node.cluster.problems.raise(problems::ONE_TIME_PROBLEM_TTL, refusal, REFUSED_SNAPSHOT_HINT);
         }
         self.begin_serving();
-        if self.node.snapshots.is_loading.swap(false, Relaxed) {
+        if self.node.snapshots.end_loading() {
             logging::log_ready(&self.node.settings.load());
         }
     }
@@ -398,9 +390,9 @@ impl Coordination {
         let (node, is_cut_off) = (self.node.clone(), !self.view.has_quorum());
         let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };
         let mut recorded = self.restart.recorded.clone().try_lock_owned().ok()?;
-        let serves = !node.snapshots.is_restarting.load(Relaxed) && !self.stop.has_stopped_serving();
+        let serves = !node.snapshots.is_restarting() && !self.stop.has_stopped_serving();
         (serves && *recorded != Some((run, is_cut_off))).then_some(move || {
-            let _alone = node.snapshots.recording.lock();
+            let _alone = node.snapshots.lock_run_file();
             // After shutdown, `saving::save_at_shutdown` writes the final content, which this job must not overwrite.
             if node.shutdown.is_cancelled() {
                 return;
@@ -419,14 +411,14 @@ impl Coordination {
     /// Lets the node serve. First invalidates the snapshot of the last stop, because serving makes it outdated. If the
     /// snapshot cannot be invalidated, the node shuts down without serving, so that the snapshot stays correct.
     fn begin_serving(&mut self) {
-        if !self.node.snapshots.is_restarting.swap(false, Relaxed) {
+        if !self.node.snapshots.end_restart() {
             return;
         }
         // Write the `.run` file synchronously before serving. Later updates run in the background.
         self.run_file_update_job().into_iter().for_each(|job| job());
         let node = self.node.clone();
         let remove = move || {
-            let _no_save = node.snapshots.saving.lock();
+            let _no_save = node.snapshots.lock_snapshot_file();
             files::remove_stop_snapshot(&node.settings.load())
                 .map_err(|error| format!("cannot delete the snapshot of the last stop: {error}"))
         };
@@ -436,8 +428,8 @@ impl Coordination {
             self.outputs
                 .push(Output::Job(Box::new(move || remove().unwrap_or_else(|failure| tracing::warn!("{failure}")))));
         } else if let Err(failure) = remove() {
-            self.node.snapshots.is_restarting.store(true, Relaxed);
-            self.node.cluster.control.loss.get_or_init(|| format!("{failure}; let this node write in its 'dir'"));
+            self.node.snapshots.begin_restart();
+            self.node.cluster.control.record_loss(format!("{failure}; let this node write in its 'dir'"));
             self.node.shutdown.cancel();
         }
     }
@@ -506,7 +498,7 @@ fn load_slots_from_snapshot(node: &Arc<Node>, found: &FoundSnapshot, slots: &Slo
     if node.shutdown.is_cancelled() {
         tracing::info!("{} stays for the next start", found.path.display());
     } else if found.load_scope() == LoadScope::Alone || matches!(error, LoadError::Memory(_)) {
-        node.cluster.control.loss.get_or_init(|| failure);
+        node.cluster.control.record_loss(failure);
         node.shutdown.cancel();
     } else {
         node.cluster.problems.raise_loss(

@@ -8,15 +8,13 @@
 use std::{fmt::Display, fs, io, sync::Arc};
 
 use rondache_config::settings::Settings;
-use rondache_node::{
-    Node,
-    peers::{
-        catalog::{
-            Change, ConfiguredHashes, Kind, SavedCatalog, cluster_version_in, explicitly_configured_items, put_user,
-        },
-        saved::{ClusterFile, catalog_path},
-        version,
+use rondache_node::Node;
+use rondache_peers::{
+    catalog::{
+        Change, ConfiguredHashes, Kind, SavedCatalog, cluster_version_in, explicitly_configured_items, put_user,
     },
+    saved::{ClusterFile, catalog_path},
+    version,
 };
 use rondache_system::disk;
 use serde::{Deserialize, Serialize};
@@ -116,7 +114,7 @@ impl CatalogFile {
             if is_last {
                 return;
             }
-            node.shutdown.run_until_cancelled(node.cluster.catalog.has_changed.notified()).await;
+            node.shutdown.run_until_cancelled(node.cluster.catalog.wait_for_change()).await;
         }
     }
 

@@ -4,12 +4,10 @@
 use std::{sync::Arc, time::Duration};
 
 use hashbrown::HashMap;
-use rondache_node::{
-    Node,
-    peers::{
-        bus::control::Control,
-        thread::{QueuedControl, net::ClusterNet},
-    },
+use rondache_node::Node;
+use rondache_peers::{
+    bus::control::Control,
+    thread::{QueuedControl, net::ClusterNet},
 };
 use rondache_protocol::bus::identity::Identity;
 use tokio::{sync::mpsc, time::Instant};

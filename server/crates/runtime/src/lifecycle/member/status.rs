@@ -13,15 +13,10 @@ use rondache_cluster::{
     placement::memory,
     table::epoch_counter,
 };
-use rondache_node::{
-    Node,
-    peers::{
-        catalog::Catalog,
-        problems, sentinel,
-        status::{ClusterStatus, FailoverCounts, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange},
-    },
-};
+use rondache_node::Node;
+use rondache_peers::{catalog::Catalog, problems, sentinel};
 use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
+use rondache_status::{ClusterStatus, FailoverCounts, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange};
 use rondache_system::clock;
 
 use super::reports::Reports;
@@ -239,7 +234,7 @@ impl StatusPublisher {
         begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;
         // Slots are assumed to have about the same size.
-        let key_bytes = node.memory.used_bytes().saturating_sub(node.startup_bytes.get().copied().unwrap_or(0));
+        let key_bytes = node.memory.used_bytes().saturating_sub(node.startup_bytes());
         let slot_bytes = key_bytes.checked_div(held as u64).unwrap_or(0);
         let bytes_done = slot_bytes * u64::from(slots_done);
         Rebalancing {

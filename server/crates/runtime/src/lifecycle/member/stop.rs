@@ -160,6 +160,6 @@ impl Coordination {
             is_minority: ended.is_some(),
             positions: positions.clone(),
         };
-        self.node.snapshots.state.lock().parting = Some(ClusterExit::Stopped(stopped));
+        self.node.snapshots.state().parting = Some(ClusterExit::Stopped(stopped));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rondache_node::peers::bus::{
+use rondache_peers::bus::{
     credentials::Credentials,
     dial::DialError,
     listener::OnStream,

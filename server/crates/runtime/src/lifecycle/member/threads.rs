@@ -3,14 +3,11 @@
 use std::{iter::from_fn, sync::Arc, time::Duration};
 
 use rondache_cluster::storage::Event;
-use rondache_node::{
-    Node,
-    peers::{
-        bus::control::Control,
-        routing::guard::HEARTBEAT_INTERVAL_MS,
-        thread::{QueuedControl, net::ClusterNet},
-    },
-    state::progress::StallWatch,
+use rondache_node::{Node, state::progress::StallWatch};
+use rondache_peers::{
+    bus::control::Control,
+    routing::guard::HEARTBEAT_INTERVAL_MS,
+    thread::{QueuedControl, net::ClusterNet},
 };
 use rondache_system::clock;
 use tokio::{sync::mpsc, time::sleep};
@@ -75,7 +72,7 @@ impl Coordination {
                     }
                 }
                 () = node.cluster.control.wait_for_request_or_settings_change() => self.handle_control_requests(),
-                () = node.cluster.catalog.has_news.notified() => self.send_catalog(node.cluster.catalog.take_outgoing()),
+                () = node.cluster.catalog.wait_for_news() => self.send_catalog(node.cluster.catalog.take_outgoing()),
                 () = tick.tick() => {
                     self.tick();
                     self.publish_report_and_status(&mut statuses, &net);

@@ -20,10 +20,7 @@ use rondache_cluster::{
     restart::{NodeRun, Offer, SnapshotHeader},
 };
 use rondache_config::settings::Settings;
-use rondache_node::peers::{
-    saved,
-    saved::{ClusterFile, SavedCluster, SavedMember},
-};
+use rondache_peers::saved::{self, ClusterFile, SavedCluster, SavedMember};
 use rondache_protocol::bus::identity::{ClusterId, Identity};
 use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};

@@ -3,18 +3,16 @@
 use std::{
     io::{self, Read},
     path::Path,
-    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
 use rondache_cluster::restart::{SlotBits, SnapshotHeader};
 use rondache_commands::handlers::scripting::run::load_libraries;
 use rondache_config::{settings::Settings, sizes::human_size};
-use rondache_node::{
-    Node,
-    peers::{catalog::Kind, problems::DataLossKind},
-};
+use rondache_node::Node;
+use rondache_peers::catalog::Kind;
 use rondache_protocol::slot::SLOTS;
+use rondache_status::problems::DataLossKind;
 use rondache_store::{
     DATABASES, SHARDS,
     entry::Marks,
@@ -104,7 +102,7 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
     let (file, Metadata { len, modified_us }) = (disk::open(&found.path)?, disk::metadata(&found.path)?);
     let age_s = clock::unix_us().saturating_sub(modified_us) / 1_000_000;
     tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
-    node.snapshots.bytes_total.store(len, Relaxed);
+    node.snapshots.begin_file(len);
     let command_context =
         CommandContext { role: ExpiryRole::Replica, ..CommandContext::background_at(clock::unix_ms()) };
     let options = Options { access_policy: settings.access_policy(), ..Options::default() };
@@ -141,7 +139,7 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
             files::set_stop_snapshot_aside(&settings);
         }
     }
-    let state = &mut *node.snapshots.state.lock();
+    let state = &mut *node.snapshots.state();
     (state.loaded_keys, state.expired_keys) = (loaded, expired);
     tracing::info!(keys = loaded, expired, took_ms = began.elapsed().as_millis() as u64, "{path} is loaded");
     Ok(())
@@ -166,10 +164,10 @@ impl Read for ProgressReader<'_> {
             return Err(io::Error::other(LoadError::Ended));
         }
         let (len, snapshots) = (self.file.read(buf)?, &self.node.snapshots);
-        let loaded = snapshots.bytes_loaded.fetch_add(len as u64, Relaxed);
+        let loaded = snapshots.count_loaded(len as u64);
         if self.logged_at.elapsed() >= LOG_INTERVAL {
             self.logged_at = Instant::now();
-            let percent = loaded * 100 / snapshots.bytes_total.load(Relaxed).max(1);
+            let percent = loaded * 100 / snapshots.load_progress().1.max(1);
             tracing::info!("loading {}: {percent} %", self.path.display());
         }
         Ok(len)
@@ -295,7 +293,7 @@ impl Loader<'_> {
         memory.publish_thread_usage();
         while self.node.store.trim_small_queue() {}
         // Wait for compression: the file has uncompressed values, and may be several times as large as the memory.
-        if self.is_compression_helpful || memory.compaction.may_free_memory.load(Relaxed) {
+        if self.is_compression_helpful || memory.compaction.may_free_memory() {
             self.is_compression_helpful = memory.await_compression();
         }
         match !policy_restricts_eviction(self.settings) {

@@ -5,7 +5,7 @@ use std::{
     fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -13,9 +13,9 @@ use rondache_cluster::restart::{SlotBits, SnapshotHeader};
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
-    peers::{problems, saved},
     state::snapshots::{ClusterExit, Stopped},
 };
+use rondache_peers::{problems, saved};
 use rondache_protocol::bus::identity::ClusterId;
 use rondache_request::REDIS_VERSION;
 use rondache_store::{
@@ -61,7 +61,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             let _ = tokio::task::spawn_blocking(move || save_dump(&node, false)).await;
         }
         tokio::select! {
-            () = node.snapshots.is_wanted.notified() => {}
+            () = node.snapshots.wait_until_wanted() => {}
             () = ticks.tick() => {}
         }
     }
@@ -70,7 +70,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Whether a save should start now: a command or a save point asks for one, and the node may save. If the last save
 /// failed, also keeps that failure in the node's list of problems.
 fn is_save_due(node: &Node) -> bool {
-    let (settings, changes, state) = (node.settings.load(), node.key_change_count(), node.snapshots.state.lock());
+    let (settings, changes, state) = (node.settings.load(), node.key_change_count(), node.snapshots.state());
     let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
     let is_reached =
         |&(seconds, count): &(u64, u64)| since_s >= seconds && changes.abs_diff(state.saved_changes) >= count;
@@ -90,9 +90,9 @@ fn is_save_due(node: &Node) -> bool {
 /// Writes `dump.rdb`. A member writes the slots that it owns.
 fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
     let (snapshots, changes, began) = (&node.snapshots, node.key_change_count(), Instant::now());
-    let _alone = snapshots.saving.lock();
+    let _alone = snapshots.lock_snapshot_file();
     {
-        let state = &mut *snapshots.state.lock();
+        let state = &mut *snapshots.state();
         (state.begun, state.began) = (state.begun + 1, Some(began));
     }
     let member = node.cluster.control.membership().filter(|_| node.cluster.routing.is_clustered());
@@ -115,7 +115,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
         }
         None => save(node, &path, header.as_ref(), is_last),
     };
-    let state = &mut *snapshots.state.lock();
+    let state = &mut *snapshots.state();
     (state.ended, state.took, state.failure) = (state.begun, Some(began.elapsed()), saved.clone().err());
     if saved.is_ok() {
         (state.saved_ms, state.saved_changes) = (Some(clock::unix_ms()), changes);
@@ -143,11 +143,11 @@ fn member_sharing_dump_path(node: &Node) -> Option<String> {
 pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
     let (settings, snapshots) = (node.settings.load(), &node.snapshots);
     let Some((cluster, me, _)) = node.cluster.control.membership() else { return Ok(()) };
-    if snapshots.is_restarting.load(Relaxed) || node.cluster.control.winner.get().is_some() {
+    if snapshots.is_restarting() || node.cluster.control.winner().is_some() {
         return Ok(());
     }
     let (saves, parting, has_own_process) = {
-        let (_idle, mut state) = (snapshots.saving.lock(), snapshots.state.lock());
+        let (_idle, mut state) = (snapshots.lock_snapshot_file(), snapshots.state());
         // Skip the final save only if SHUTDOWN has just saved. An unchanged `key_change_count` alone is not enough,
         // because it does not count changes of function libraries.
         let is_recent = state.saves_at_end == Some(true)
@@ -165,7 +165,7 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
         Some(ClusterExit::Left(stayed)) => (stayed, Ok(())),
         Some(_) if has_dump => (Vec::new(), if has_own_process { Ok(()) } else { save_dump(node, true) }),
         Some(ClusterExit::Stopped(stopped)) => {
-            let _alone = snapshots.saving.lock();
+            let _alone = snapshots.lock_snapshot_file();
             let path = files::stop_snapshot_path(&settings).filter(|_| me.is_some() && saves != Some(false));
             if let (None, keys @ 1..) = (&path, node.count_keys().owned) {
                 tracing::info!(
@@ -179,10 +179,10 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
             (stopped.members, saved)
         }
     };
-    let _alone = snapshots.recording.lock();
+    let _alone = snapshots.lock_run_file();
     // If another node with the same `dir` and port has written the `.run` file, delete the snapshot: the two nodes use
     // the same file names. Check only now, because that node may have started during the save.
-    let known = [me, snapshots.state.lock().run_at_start].map(|run| run.map(|run| run.generation));
+    let known = [me, snapshots.state().run_at_start].map(|run| run.map(|run| run.generation));
     if me.and(LastRun::read_recorded_run(&settings)).is_some_and(|run| !known.contains(&Some(run.generation))) {
         tracing::warn!(
             "no snapshot of this stop is kept: another node has the same dir and port; give each its own dir"
@@ -239,7 +239,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         .keyspace()
         .begin_snapshot(format, node.memory.buffer_len_max(), |slot| header.is_none_or(|it| it.held.contains(slot)));
     {
-        let state = &mut *node.snapshots.state.lock();
+        let state = &mut *node.snapshots.state();
         state.fixed = state.begun;
     }
     let mut writer = Writer::begin(file, snapshot.has_field_deadlines.then_some(format))?;
@@ -257,7 +257,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         .filter(|(_, keys)| **keys > 0)
         .for_each(|(db, keys)| records.push_db_size(db, *keys));
     let total = snapshot.sizes.iter().sum::<usize>() as u64;
-    node.snapshots.keys_total.store(total, Relaxed);
+    node.snapshots.expect_keys(total);
     let (mut unsynced, mut logged_at, mut has_more) = (0, Instant::now(), true);
     while has_more {
         while has_more && records.bytes_len() < WRITE_LEN {
@@ -271,7 +271,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         writer.write(&mut records)?;
         writer.write(&mut std::mem::take(&mut ahead))?;
         node.memory.publish_thread_usage();
-        node.snapshots.keys_saved.store(writer.key_count(), Relaxed);
+        node.snapshots.note_keys_saved(writer.key_count());
         if unsynced >= BYTES_PER_FSYNC {
             unsynced = 0;
             file.sync()?;

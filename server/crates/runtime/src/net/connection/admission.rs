@@ -1,14 +1,12 @@
-//! Decides whether more of a large request is read: see [`budget`](rondache_node::memory::budget).
+//! Decides whether more of a large request is read: see [`budget`](rondache_memory::budget).
 
 use std::{
     pin::pin,
     time::{Duration, Instant},
 };
 
-use rondache_node::{
-    memory::budget::{MEDIUM_REQUEST_BYTES_MAX, OverdraftPermit, SMALL_BUFFER_BYTES_MAX},
-    session::take_reply_suppression,
-};
+use rondache_memory::budget::{MEDIUM_REQUEST_BYTES_MAX, OverdraftPermit, SMALL_BUFFER_BYTES_MAX};
+use rondache_node::session::take_reply_suppression;
 use rondache_protocol::resp::{request::ParseStep, writer::ReplyWriter};
 use rondache_request::error::CommandError;
 use tokio::time::{sleep, timeout};

@@ -1,10 +1,6 @@
 //! The TLS handshake of a client's connection.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use rondache_node::tls::certificates::user_names_in_certificate;
 use tokio::{sync::Semaphore, time::timeout};
@@ -54,7 +50,7 @@ impl Connection {
             }
             return true;
         };
-        self.node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
+        self.node.stats.count_refused_connection();
         self.unsent.extend(refusal.as_bytes());
         self.write_unsent().await;
         false

@@ -21,24 +21,24 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     io,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     task::{Context, Poll},
     time::Instant,
 };
 
 use bytes::BufMut;
+use rondache_clients::{hub::broadcasts::take_published_bytes, mailbox::CloseReason};
 use rondache_commands::executor::{
     batch::{BatchEnd, BatchMode, DelayReason, Input},
     room::evict_in_steps,
 };
 use rondache_config::settings::OutputLimit;
+use rondache_memory::{
+    budget::{InFlightCharge, SMALL_BUFFER_BYTES_MAX},
+    compaction::THROTTLED_READ_BYTES_MIN,
+};
 use rondache_node::{
     Node,
-    clients::{client::Client, hub::broadcasts::take_published_bytes, mailbox::CloseReason},
-    memory::{
-        budget::{InFlightCharge, SMALL_BUFFER_BYTES_MAX},
-        compaction::THROTTLED_READ_BYTES_MIN,
-    },
     session::{Session, transaction::forget_watch},
 };
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
@@ -109,13 +109,13 @@ impl Connection {
         standin::register_connection(&client, &transport);
         let settings = node.settings.load();
         if let Transport::Unix(_) = &*transport {
-            client.facts.lock().unix_socket = Some(settings.unix_socket.as_str().into());
+            client.facts().unix_socket = Some(settings.unix_socket.as_str().into());
         }
         // `uses_tls` selects whether the client is given the nodes' TLS ports or their plain ports. If there is no
         // plain port, even a client on the Unix socket gets the TLS ports.
-        client.uses_tls.store(uses_tls || !settings.has_plain_port, Ordering::Relaxed);
+        client.publish_uses_tls(uses_tls || !settings.has_plain_port);
         let session = Session::for_new_connection(client, purpose, &settings.users);
-        session.client.is_redirecting.store(session.caller.is_redirected(), Ordering::Relaxed);
+        session.client.publish_is_redirecting(session.caller.is_redirected());
         Ok(Self {
             node: node.clone(),
             transport,
@@ -148,13 +148,13 @@ impl Connection {
 
     async fn serve(&mut self) {
         loop {
-            self.session.client.awaits_replies.store(false, Ordering::Relaxed);
-            let received_before = self.session.client.bytes_in.load(Ordering::Relaxed);
+            self.session.client.publish_awaits_replies(false);
+            let received_before = self.session.client.received_bytes();
             let mut end = match self.pending.is_empty() {
                 true => poll_fn(|cx| with_worker(|worker| self.poll_serve_batch(cx, worker))).await,
                 false => Box::pin(self.resume_request_within_budget()).await,
             };
-            self.session.client.awaits_replies.store(true, Ordering::Relaxed);
+            self.session.client.publish_awaits_replies(true);
             if let Some(key) = self.remote.take()
                 && !self.wait_for_remote(key, &mut end).await
             {
@@ -172,7 +172,7 @@ impl Connection {
             if !goes_on {
                 return;
             }
-            let received = self.session.client.bytes_in.load(Ordering::Relaxed) - received_before;
+            let received = self.session.client.received_bytes() - received_before;
             if received >= THROTTLED_READ_BYTES_MIN
                 || self.published_bytes >= PUBLISH_THROTTLE_BYTES
                 || !self.read_ahead.is_empty()
@@ -322,7 +322,7 @@ impl Connection {
     fn count_received(&self, worker: &Worker, len: usize) {
         worker.runner.tools.stats.reads.add(1);
         worker.runner.tools.stats.bytes_in.add(len as u64);
-        Client::add_to_counter(&self.session.client.bytes_in, len as u64);
+        self.session.client.count_received(len as u64);
     }
 
     fn poll_read_into(&mut self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
@@ -383,7 +383,7 @@ impl Connection {
     fn execute(&mut self, worker: &mut Worker, buf: &[u8], from: &mut usize, out: &mut Vec<u8>) -> BatchEnd {
         // Mark the client as awaiting replies. Otherwise, while a script holds up these commands, `standin` could reply
         // `BUSY` to its later requests out of order.
-        self.session.client.awaits_replies.store(true, Ordering::Relaxed);
+        self.session.client.publish_awaits_replies(true);
         worker.runner.settings.refresh(&self.node.settings);
         self.session.reload_user_if_acl_changed(&worker.runner.settings.users);
         standin::sync_transaction_state(&self.node, &mut self.session);
@@ -464,7 +464,7 @@ impl Connection {
     fn count_sent(&self, worker: &Worker, sent: usize) {
         worker.runner.tools.stats.writes.add(1);
         worker.runner.tools.stats.bytes_out.add(sent as u64);
-        Client::add_to_counter(&self.session.client.bytes_out, sent as u64);
+        self.session.client.count_sent(sent as u64);
     }
 
     /// Whether `len` more bytes would exceed the client's output limit. If so, the client is marked for closing, and
@@ -509,11 +509,7 @@ impl Connection {
         let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received_len());
         let apart = long + self.read_ahead.len() * READ_BUF_LEN;
         let query = (self.pending.len() + apart, self.pending.capacity() + apart);
-        for (known, now) in [(&client.query.0, query.0), (&client.query.1, query.1)] {
-            if known.load(Ordering::Relaxed) != now {
-                known.store(now, Ordering::Relaxed);
-            }
-        }
+        client.note_query_buffer(query.0, query.1);
     }
 
     /// Reports the size of this connection's buffers to the node's memory accounting. Client buffers do not cause key

@@ -9,12 +9,12 @@
 
 use std::{
     io,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use rondache_commands::executor::batch::BatchEnd;
-use rondache_node::memory::budget::SMALL_BUFFER_BYTES_MAX;
+use rondache_memory::budget::SMALL_BUFFER_BYTES_MAX;
 use rondache_request::args::LongArg;
 use rondache_store::{entry::EMBEDDED_LEN_MAX, incoming::IncomingString};
 
@@ -95,7 +95,7 @@ impl Connection {
         self.count_received(worker, len);
         self.finish_long_arg_if_complete();
         if self.incoming.is_some() {
-            self.session.client.active_ms.store(rondache_system::clock::unix_ms(), Relaxed);
+            self.session.client.note_activity(rondache_system::clock::unix_ms());
             return Poll::Ready(BatchEnd::Drained);
         }
         self.pending.extend_from_slice(&read_buf[..len - missing]);

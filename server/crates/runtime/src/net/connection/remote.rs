@@ -13,6 +13,7 @@ use rondache_node::{
     state::{blocked::UNBLOCKED_ERROR, unacked},
 };
 use rondache_protocol::resp::request::{RequestLimits, RequestParser};
+use rondache_request::table::LastCommand;
 use rondache_request::{args::Args, keys::Slots};
 
 use super::{Connection, REPLY_BUFFER_RETAINED_MAX};
@@ -185,7 +186,8 @@ impl Connection {
         let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
         let call = Call::new(command.index, &args, self.session.db);
         let Err(denial) = user.check(&call) else { return false };
-        self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, call.to_last_command());
+        let (index, args) = call.command();
+        self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, LastCommand::of(index, args));
         true
     }
 
@@ -214,7 +216,7 @@ impl Connection {
             }
             if let Some(db) = transaction.selects.filter(|_| remote.is_committed()) {
                 self.session.db = db;
-                self.session.client.facts.lock().db = db;
+                self.session.client.facts().db = db;
             }
         }
         self.session.note_written(&remote.written);

@@ -7,12 +7,11 @@
 use std::{
     future::poll_fn,
     io,
-    sync::atomic::Ordering::Relaxed,
     task::{Context, Poll},
     time::Duration,
 };
 
-use rondache_node::memory::Memory;
+use rondache_memory::Memory;
 use rondache_system::clock;
 use tokio::time::{Instant, interval_at};
 
@@ -33,7 +32,7 @@ impl Connection {
             match self.unsent.send(&self.transport) {
                 Ok(len) => {
                     self.session.client.mailbox.set_unsent_bytes(self.unsent.len());
-                    self.session.client.active_ms.store(clock::unix_ms(), Relaxed);
+                    self.session.client.note_activity(clock::unix_ms());
                     with_worker(|worker| self.count_sent(worker, len));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -85,7 +84,7 @@ impl Connection {
             self.read_ahead.extend(Some(chunk).filter(|chunk| !chunk.is_empty()));
             match read {
                 Poll::Ready(Ok(len @ 1..)) => {
-                    self.session.client.active_ms.store(clock::unix_ms(), Relaxed);
+                    self.session.client.note_activity(clock::unix_ms());
                     with_worker(|worker| self.count_received(worker, len));
                 }
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}

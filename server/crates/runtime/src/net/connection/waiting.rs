@@ -5,7 +5,6 @@ use std::{future::poll_fn, io, task::Poll};
 
 use rondache_commands::executor::batch::DelayReason;
 use rondache_node::{
-    clients::client::Client,
     session::{ReplyMode, Session},
     state::{
         blocked::{BlockedHandle, BlockedReply, Unblocked},
@@ -86,7 +85,7 @@ impl Connection {
     async fn send_unblocked_reply(&mut self, answer: BlockedReply, is_silent: bool) -> bool {
         let BlockedReply { mut reply, mut unacked, written, messages_before } = answer;
         self.queue_push_messages(messages_before);
-        Client::add_to_counter(&self.session.client.commands, 1);
+        self.session.client.count_command();
         self.session.note_written(&written);
         unacked::wait_for_replica_acks(&self.node, &mut unacked, unacked::replica_ack_timeout(&self.node)).await;
         if let Some(write) = unacked.first() {
@@ -128,7 +127,7 @@ impl Connection {
     async fn wait_paused(&mut self) -> bool {
         let node = self.node.clone();
         let _waiting = node.pause.register_paused_client();
-        self.session.client.facts.lock().is_blocked = true;
+        self.session.client.facts().is_blocked = true;
         let goes_on = loop {
             let may_read = self.may_read_while_blocked();
             let has_input = tokio::select! {
@@ -143,7 +142,7 @@ impl Connection {
                 break false;
             }
         };
-        self.session.client.facts.lock().is_blocked = false;
+        self.session.client.facts().is_blocked = false;
         goes_on
     }
 

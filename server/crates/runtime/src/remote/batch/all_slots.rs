@@ -8,7 +8,7 @@
 //! The parts of all rounds stay in the batch, and are merged at the end.
 
 use rondache_commands::handlers::all_slots::split_covered_slots_from_reply;
-use rondache_node::peers::routing::{Route, Routing};
+use rondache_peers::routing::{Route, Routing};
 use rondache_protocol::command::Merge;
 use rondache_request::failure::ForwardFailure;
 use rondache_store::slots::SlotMask;

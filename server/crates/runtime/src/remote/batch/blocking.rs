@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use rondache_config::cluster::FAILURE_DETECTION_MAX_MS;
-use rondache_node::peers::routing::PeerIndex;
+use rondache_peers::routing::PeerIndex;
 use rondache_request::encode::reencode_with_timeout;
 
 use super::{Kind, RemoteBatch, State};

@@ -25,10 +25,8 @@ use std::{
 };
 
 use rondache_commands::executor::batch::retry_backoff;
-use rondache_node::{
-    peers::routing::{PeerIndex, Route, Routing},
-    state::unacked::UnackedWrite,
-};
+use rondache_node::state::unacked::UnackedWrite;
+use rondache_peers::routing::{PeerIndex, Route, Routing};
 use rondache_protocol::{
     bus::forward::{LoadWaitMode, Preface, RequestOptions},
     resp::writer::{ReplyWriter, RespVersion},

@@ -1,6 +1,6 @@
 use std::ops::Range;
 
-use rondache_node::peers::routing::PeerIndex;
+use rondache_peers::routing::PeerIndex;
 use rondache_protocol::{
     bus::{forward::RequestOptions, replicate::SlotPosition},
     command::Merge,

@@ -17,7 +17,8 @@
 use std::ops::Range;
 
 use hashbrown::HashMap;
-use rondache_node::{peers::routing::PeerIndex, report::stats::WorkerStats};
+use rondache_node::report::stats::WorkerStats;
+use rondache_peers::routing::PeerIndex;
 use rondache_protocol::{
     bus::forward::{Reply, RequestOptions, Status},
     resp::value::split_first_reply,

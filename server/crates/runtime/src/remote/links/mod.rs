@@ -14,10 +14,8 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use rondache_node::{
-    memory::Memory,
-    peers::routing::{PeerIndex, Route, Routing},
-};
+use rondache_memory::Memory;
+use rondache_peers::routing::{PeerIndex, Route, Routing};
 use rondache_protocol::{
     bus::{
         forward::{self, ForwardEncoder, LoadWaitMode, Reply, Status, kind},

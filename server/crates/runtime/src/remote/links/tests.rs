@@ -1,4 +1,4 @@
-use rondache_node::peers::routing::{Route, Routing};
+use rondache_peers::routing::{Route, Routing};
 use rondache_protocol::bus::forward::{self, ForwardFrame, ReplyEncoder, RequestOptions, Status};
 use rondache_request::failure::ForwardFailure;
 
@@ -271,7 +271,7 @@ fn timer_task_runs_when_the_first_pause_ends() {
 #[test]
 fn links_to_new_peers_connect_before_the_first_request() {
     use rondache_cluster::member::Addrs;
-    use rondache_node::peers::routing::Peer;
+    use rondache_peers::routing::Peer;
     use rondache_protocol::bus::identity::{Identity, NodeId};
 
     let (mut links, routing, now) = (Links::new(1), Routing::default(), Instant::now());

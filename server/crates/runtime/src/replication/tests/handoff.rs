@@ -1,6 +1,6 @@
 //! Routes, roles and counters during handoffs and failovers.
 
-use rondache_node::peers::routing::Route;
+use rondache_peers::routing::Route;
 use rondache_protocol::slot::SLOTS;
 use rondache_store::SHARDS;
 

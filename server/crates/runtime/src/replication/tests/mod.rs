@@ -22,7 +22,8 @@ use rondache_commands::executor::{
     harness::{run_on, show_reply},
 };
 use rondache_config::settings::Settings;
-use rondache_node::{Node, peers::routing::Peer, session::Session};
+use rondache_node::{Node, session::Session};
+use rondache_peers::routing::Peer;
 use rondache_protocol::{
     bus::{
         identity::Identity,

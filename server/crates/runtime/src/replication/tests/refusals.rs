@@ -1,5 +1,6 @@
 //! Records that cannot be applied are refused, and the replica is rebuilt.
 
+use rondache_peers::status::ReplicationCount;
 use rondache_store::replicate::outgoing::{Outgoing, UNACKED_BYTES_MAX};
 
 use super::*;
@@ -136,7 +137,7 @@ fn a_replica_that_differs_is_found_and_made_anew() {
     world.0[0].replication.send_slot_digests([slot()], NOW_MS);
     world.deliver_all_frames();
     assert_eq!(world.0[0].drain_events(), [replica_lost_event(&world)]);
-    assert_eq!(world.0[1].replication.stats.diverged.load(std::sync::atomic::Ordering::Relaxed), 1);
+    assert_eq!(world.0[1].replication.stats.get(ReplicationCount::Diverged), 1);
     world.replicate(slot(), 0, 1);
     world.assert_same(slot(), 0, 1, "after the comparison");
 }

@@ -12,7 +12,7 @@ mod dense;
 mod estimate;
 mod sparse;
 
-use thiserror::Error;
+pub use rondache_vocabulary::errors::HllError;
 
 use estimate::{Histogram, estimate, register_and_rank};
 use sparse::SetOutcome;
@@ -27,17 +27,6 @@ pub const CACHED_CARDINALITY_OFFSET: usize = 8;
 const HEADER_BYTES: usize = 16;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-
-/// Why a string is not a HyperLogLog. The texts are those of Redis.
-#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
-pub enum HllError {
-    /// The header is invalid, or the length does not fit the encoding.
-    #[error("WRONGTYPE Key is not a valid HyperLogLog string value.")]
-    NotHll,
-    /// The header is valid, but the registers cannot be read.
-    #[error("INVALIDOBJ Corrupted HLL object detected")]
-    Corrupted,
-}
 
 /// How the registers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,6 @@
 //! The filters of CLIENT LIST and CLIENT KILL. A client must meet all conditions. `NOT-` before an option negates it.
 
-use std::sync::atomic::Ordering::Relaxed;
-
-use rondache_node::clients::{
-    client,
-    client::{Client, ClientClass, ClientFacts},
-};
+use rondache_clients::client::{self, Client, ClientClass, ClientFacts};
 use rondache_request::{args::Args, error::CommandError};
 use rondache_store::{DATABASES, util::number};
 
@@ -80,7 +75,7 @@ impl<'a> Filter<'a> {
     }
 
     pub(super) fn selects(&self, ctx: &Ctx<'_, '_>, client: &Client) -> bool {
-        let facts = client.facts.lock().clone();
+        let facts = client.facts().clone();
         !(self.skips_caller && client.id == ctx.session.client.id)
             && self.conditions.iter().all(|(condition, not)| condition.holds(client, &facts, ctx.now_ms()) != *not)
     }
@@ -146,7 +141,7 @@ impl<'a> Condition<'a> {
             Self::Flags(letters) => has_all(&client::client_list_flags(client, facts), letters),
             Self::Capabilities(letters) => has_all(facts.capabilities, letters),
             Self::AgeSeconds(min) => now_ms.saturating_sub(client.created_ms) / 1000 >= *min,
-            Self::IdleSeconds(min) => now_ms.saturating_sub(client.active_ms.load(Relaxed)) / 1000 >= *min,
+            Self::IdleSeconds(min) => client.idle_ms(now_ms) / 1000 >= *min,
         }
     }
 }

@@ -3,15 +3,13 @@
 mod filter;
 mod tracking;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
-use rondache_node::{
-    clients::{
-        client::{Client, TOPOLOGY_CAPABILITY, write_client_list_line},
-        mailbox::CloseReason,
-    },
-    session::ReplyMode,
+use rondache_clients::{
+    client::{Client, TOPOLOGY_CAPABILITY, write_client_list_line},
+    mailbox::CloseReason,
 };
+use rondache_node::session::ReplyMode;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -62,12 +60,12 @@ pub(super) fn client(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         "caching" => tracking::caching(ctx, args),
         "capa" => {
             if (2..args.len()).any(|at| args.is(at, "redirect")) {
-                ctx.session.client.facts.lock().capabilities = "r";
+                ctx.session.client.facts().capabilities = "r";
             }
             ctx.session.modes.is_shared |= (2..args.len()).any(|at| args.is(at, "shared"));
             // Ignore unknown capabilities: they may belong to another server.
             if args.from(2).any(|capability| capability.eq_ignore_ascii_case(TOPOLOGY_CAPABILITY.as_bytes())) {
-                ctx.session.client.wants_topology.store(true, Ordering::Relaxed);
+                ctx.session.client.subscribe_to_topology();
             }
             ctx.reply.ok();
             Ok(())
@@ -105,14 +103,14 @@ const NAME_LEN_MAX: usize = 64 * 1024;
 /// `CLIENT SETNAME name`
 fn setname(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let name = checked_name(args.get(2))?;
-    ctx.session.client.facts.lock().name = name;
+    ctx.session.client.facts().name = name;
     ctx.reply.ok();
     Ok(())
 }
 
 /// `CLIENT GETNAME`
 fn getname(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    let facts = ctx.session.client.facts.lock();
+    let facts = ctx.session.client.facts();
     ctx.reply.optional_bulk((!facts.name.is_empty()).then_some(facts.name.as_bytes()));
     Ok(())
 }
@@ -127,7 +125,7 @@ fn setinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let Some(value) = to_name_if_valid(args.get(3)) else {
         return Err(CommandError::err(format_args!("{option} cannot contain spaces, newlines or special characters.")));
     };
-    let mut facts = ctx.session.client.facts.lock();
+    let mut facts = ctx.session.client.facts();
     *(if is_name { &mut facts.lib_name } else { &mut facts.lib_ver }) = value;
     drop(facts);
     ctx.reply.ok();
@@ -259,7 +257,7 @@ fn reply(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `CLIENT NO-EVICT ON|OFF`
 fn no_evict(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let on = parse_on_off(args)?;
-    ctx.session.client.facts.lock().no_evict = on;
+    ctx.session.client.facts().no_evict = on;
     ctx.reply.ok();
     Ok(())
 }
@@ -268,7 +266,7 @@ fn no_evict(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn no_touch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let on = parse_on_off(args)?;
     ctx.session.modes.no_touch = on;
-    ctx.session.client.facts.lock().no_touch = on;
+    ctx.session.client.facts().no_touch = on;
     ctx.reply.ok();
     Ok(())
 }

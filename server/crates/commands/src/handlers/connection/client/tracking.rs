@@ -1,11 +1,9 @@
 //! CLIENT TRACKING, CACHING, GETREDIR, TRACKINGINFO.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
-use rondache_node::{
-    clients::{client::Client, hub::tracking::Options},
-    session::Session,
-};
+use rondache_clients::{client::Client, hub::tracking::Options};
+use rondache_node::session::Session;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -168,7 +166,7 @@ pub(super) fn trackinginfo(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     flags.push(if state.is_some() { "on" } else { "off" });
     if let Some(state) = state {
         let options = &state.tracker.options;
-        let is_broken = ctx.session.client.has_broken_redirect.load(Ordering::Relaxed);
+        let is_broken = ctx.session.client.has_broken_redirect();
         let known = [
             (options.broadcast, "bcast"),
             (options.optin, "optin"),

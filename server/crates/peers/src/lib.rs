@@ -1,0 +1,149 @@
+//! This node as a member of its cluster: what it knows of the others, and its connections to them.
+//!
+//! | module | holds |
+//! |---|---|
+//! | [`bus`] | connections between nodes |
+//! | [`catalog`] | settings, users, rules and code that all nodes share |
+//! | `control_requests` | requests of operators to the cluster layer |
+//! | [`meter`] | how the cluster thread's memory is counted |
+//! | [`obstacles`] | the commands of clients that a cluster refuses |
+//! | [`problems`] | what is wrong with this node, and the remedies |
+//! | [`routing`] | the node that executes each slot's commands, as the workers look it up |
+//! | [`saved`] | the file by which a restarted node finds its cluster |
+//! | [`sentinel`] | the member that Sentinel's clients get as their master |
+//! | [`shared_catalog`] | the catalog as threads share it, and its messages |
+//! | [`status`] | the latest status for users and operators, and counters |
+//! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
+
+pub mod bus;
+pub mod catalog;
+pub(crate) mod control_requests;
+pub mod meter;
+pub mod obstacles;
+pub mod problems;
+pub mod routing;
+pub mod saved;
+pub mod sentinel;
+pub mod shared_catalog;
+pub mod status;
+pub mod thread;
+pub mod version;
+
+use std::{net::SocketAddr, sync::Arc};
+
+use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
+use rondache_config::{cluster::loopback_if_unspecified, settings::Settings};
+use rondache_protocol::bus::identity::{Identity, NodeId};
+use rondache_status::ClusterStatus;
+
+use self::{
+    bus::forwarding::SharedDialler,
+    catalog::Catalog,
+    control_requests::ControlRequests,
+    problems::Problems,
+    routing::{Routing, awaited::SlotsAwaitingReplicas, guard::FreezeGuard, read_routes::ReadRoutes},
+    shared_catalog::SharedCatalog,
+    status::{GossipStats, ReplicationStats, StatusCell},
+};
+
+/// The cluster state that all threads of a node share. A single node is a cluster of one.
+#[derive(Debug)]
+pub struct Cluster {
+    /// This node and its generation.
+    pub identity: Identity,
+    /// Which node executes each slot's commands.
+    pub routing: Routing,
+    /// Which replicas serve reads.
+    pub read_routes: ReadRoutes,
+    /// Holds back requests after this node was frozen, until it knows that it still owns its slots.
+    pub guard: FreezeGuard,
+    /// The latest cluster status for users and operators.
+    pub status: StatusCell,
+    /// Requests of operators to the cluster layer.
+    pub control: ControlRequests,
+    /// The cluster's settings, users, rules and code.
+    pub catalog: SharedCatalog,
+    /// The dialler with which workers open their links to other nodes.
+    pub forwarding: SharedDialler,
+    /// Slots whose writes wait for replicas.
+    pub awaited: SlotsAwaitingReplicas,
+    /// What is wrong with this node.
+    pub problems: Arc<Problems>,
+    /// Counters of the cluster thread.
+    pub gossip_stats: Arc<GossipStats>,
+    /// Counters of replication.
+    pub replication_stats: Arc<ReplicationStats>,
+}
+
+impl Cluster {
+    /// A cluster of this node alone, which owns every slot. `started_ms` is its generation.
+    #[must_use]
+    pub fn new(id: NodeId, started_ms: u64, settings: &Settings) -> Self {
+        let mut catalog = Catalog::new(id, settings, started_ms);
+        if settings.cluster.join.is_empty() {
+            catalog.fill_from_own_settings();
+        }
+        Self {
+            identity: Identity { generation: started_ms, id },
+            routing: Routing::default(),
+            read_routes: ReadRoutes::default(),
+            guard: FreezeGuard::default(),
+            status: StatusCell::default(),
+            control: ControlRequests::default(),
+            catalog: SharedCatalog::new(catalog),
+            forwarding: SharedDialler::default(),
+            awaited: SlotsAwaitingReplicas::default(),
+            problems: Arc::default(),
+            gossip_stats: Arc::default(),
+            replication_stats: Arc::default(),
+        }
+    }
+
+    /// The cluster's state as this node knows it.
+    #[must_use]
+    pub fn status(&self, settings: &Settings) -> Arc<ClusterStatus> {
+        self.status.latest().unwrap_or_else(|| Arc::new(self.standalone_status(settings)))
+    }
+
+    /// The status of this node as a cluster of one.
+    pub fn standalone_status(&self, settings: &Settings) -> ClusterStatus {
+        let name = settings.cluster.name.clone();
+        let mut status = ClusterStatus::standalone(&self.identity, settings.node_name(), own_addrs(settings), name);
+        (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
+        status.problems = self.problems.list();
+        let obstacles = || self.problems.obstacles.problems_if_clustered(settings.cluster.whole_databases);
+        status.obstacles = (!self.routing.is_clustered()).then(obstacles);
+        for me in &mut status.members {
+            (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
+        }
+        status
+    }
+
+    /// Whether this node may execute writes. `false` if it has no quorum and `partition-policy` is `majority`.
+    #[inline]
+    #[must_use]
+    pub fn may_write(&self) -> bool {
+        !self.routing.refuses_writes()
+    }
+}
+
+/// The addresses of a node with these settings: the first address of each kind, as it is advertised. Without a cluster
+/// secret only nodes on the same machine can be members. A bus port that listens on all addresses is then advertised
+/// with the loopback address, unless an address to advertise is configured.
+#[must_use]
+pub fn own_addrs(settings: &Settings) -> Addrs {
+    let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+    let first = |addrs: &[SocketAddr]| settings.advertised_addr(addrs.first().copied().unwrap_or(nowhere));
+    let bus = settings.bus_addrs().first().copied().unwrap_or(nowhere);
+    let is_local = settings.cluster.secret.is_empty() && settings.cluster.advertise.is_empty();
+    let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+    let with_tls = ClientAddrs { main: first(&tls.main), redirect: first(&tls.redirect), replica: first(&tls.replica) };
+    Addrs {
+        client: first(&settings.main_addrs()),
+        redirect: first(&plain.redirect),
+        replica: first(&plain.replica),
+        bus: if is_local { loopback_if_unspecified(bus) } else { settings.advertised_addr(bus) },
+        admin: first(&settings.admin_addrs()),
+        tls: (!tls.main.is_empty()).then_some(with_tls),
+    }
+}
