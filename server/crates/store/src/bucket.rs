@@ -7,7 +7,9 @@
 //! All fields are atomics with relaxed ordering. They change only under the shard's lock, but the prefetch pass of a
 //! batch reads them without the lock.
 
-use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::sync::{AtomicU8, AtomicU16, AtomicU32, AtomicU64};
 
 /// The number of lanes in a bucket. A lane holds one entry.
 pub(crate) const LANES: usize = 9;
@@ -33,6 +35,7 @@ pub(crate) struct Bucket {
     low: [AtomicU32; LANES],
 }
 
+#[cfg(not(loom))]
 const _: () = assert!(std::mem::size_of::<Bucket>() == 64);
 
 impl Bucket {

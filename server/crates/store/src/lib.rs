@@ -37,6 +37,7 @@ pub mod slots;
 pub mod snapshot;
 pub(crate) mod stampedes;
 pub mod string;
+mod sync;
 pub(crate) mod table;
 pub mod types;
 pub mod util;
@@ -187,7 +188,7 @@ impl Store {
 
     /// Prefetches the entry of a key. Its bucket must have been prefetched before.
     #[inline]
-    pub fn prefetch_entry(&self, hash: u64, shard: usize, pinned: &crossbeam_epoch::Guard) {
+    pub fn prefetch_entry(&self, hash: u64, shard: usize, pinned: &sync::Guard) {
         self.hints[shard].prefetch_entry(hash, pinned);
     }
 

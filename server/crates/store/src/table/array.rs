@@ -20,13 +20,14 @@
 
 use std::{
     ptr::{self, NonNull},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::Ordering,
 };
 
 use crate::{
     bucket::{Bucket, LANES},
     entry::{EntryBox, EntryRef},
     prefetch::prefetch_read,
+    sync::{self, AtomicU64},
 };
 
 /// Load factors are fixed-point numbers, in which this value means 100 % full.
@@ -473,7 +474,7 @@ impl TablePrefetchHint {
     ///
     /// `_pinned` keeps the array from being freed during the call.
     #[inline]
-    pub(crate) fn prefetch_entry(&self, hash: u64, _pinned: &crossbeam_epoch::Guard) {
+    pub(crate) fn prefetch_entry(&self, hash: u64, _pinned: &sync::Guard) {
         let Some((array, count)) = self.address_and_bucket_count() else { return };
         let at = home_bucket_index(hash, count);
         // SAFETY: the table published the array with its length. A replaced array is freed only when all threads that
@@ -506,7 +507,7 @@ fn free_after_epoch(buckets: Box<[Bucket]>) {
     if buckets.is_empty() {
         return;
     }
-    let pinned = crossbeam_epoch::pin();
+    let pinned = sync::pin();
     // SAFETY: the array is no longer published (the shard publishes the new one first, and retires a table only after
     // it has put another in its place), so only threads that were pinned before this call can still read it.
     unsafe { pinned.defer_unchecked(move || drop(buckets)) };

@@ -6,6 +6,8 @@
 //! position means the same in both forms.
 
 mod array;
+#[cfg(test)]
+mod race_tests;
 
 use std::sync::LazyLock;
 
@@ -16,7 +18,8 @@ use super::{
     entry::{EntryBox, EntryRef},
 };
 
-const PART_BITS: u32 = 12;
+/// Under loom, thousands of parts would be too slow.
+const PART_BITS: u32 = if cfg!(loom) { 1 } else { 12 };
 /// The number of arrays in a divided table. With ten million keys, each holds about 2,400.
 const PARTS: usize = 1 << PART_BITS;
 /// A whole database's table is divided into parts when it exceeds this many entries.
