@@ -200,6 +200,10 @@ impl Membership {
     /// When [`Membership::tick`] is to be called next.
     #[must_use]
     pub fn next_due_ms(&self) -> u64 {
+        // A node that has announced its departure runs no timers, so they would stay due for ever.
+        if self.departure_ticks == Some(0) {
+            return self.runtime.now_ms + TICK_MS;
+        }
         let is_alone = self.states.all().len() == 0 && self.departure_ticks.is_none();
         let tick_ms = self.runtime.now_ms + if is_alone { MAINTENANCE_INTERVAL_MS } else { TICK_MS };
         self.runtime.next_due_ms().map_or(tick_ms, |due_ms| due_ms.min(tick_ms))

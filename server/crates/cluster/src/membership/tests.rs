@@ -95,3 +95,13 @@ fn refusal_of_an_unknown_node_causes_no_probe() {
     node.on_connection_refused(0, info(3, 1).identity);
     assert_eq!(take_probe_count(&mut node), 0);
 }
+
+/// Otherwise the caller's loop would spin.
+#[test]
+fn node_that_has_left_is_not_due_again_right_after_a_tick() {
+    let mut node = single_node_membership(1);
+    node.on_joiner(0, info(2, 1));
+    node.depart(10);
+    (100..=3000).step_by(100).for_each(|now_ms| node.tick(now_ms));
+    assert!(node.next_due_ms() > 3000);
+}
