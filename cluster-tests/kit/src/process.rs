@@ -6,6 +6,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
+    thread::park_timeout,
     time::{Duration, Instant},
 };
 
@@ -21,6 +22,12 @@ use crate::{
 /// The timeout for a node to be ready, to leave, or to agree with the others. It usually takes seconds, but can take
 /// longer for an unoptimised node that shares its processors with clients.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The pause between two checks of another process, for which there is no event to wait for.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The same for a cluster's status, which takes milliseconds to make and to parse.
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(60);
 
 /// The name of a node's log in its directory.
 const LOG_FILE_NAME: &str = "log";
@@ -237,7 +244,7 @@ impl NodeProcess {
                 return status;
             }
             assert!(Instant::now() < deadline, "the node does not end; its log ends so:\n{}", self.log_tail());
-            sleep_between_polls();
+            park_timeout(POLL_INTERVAL);
         }
     }
 
@@ -270,14 +277,18 @@ impl NodeProcess {
     ///
     /// # Panics
     /// If that does not happen within [`SETTLE_TIMEOUT`], or if the node has ended.
-    pub fn wait_until(&mut self, what: &str, mut holds: impl FnMut(&Self) -> bool) {
+    pub fn wait_until(&mut self, what: &str, holds: impl FnMut(&Self) -> bool) {
+        self.poll(what, POLL_INTERVAL, holds);
+    }
+
+    fn poll(&mut self, what: &str, interval: Duration, mut holds: impl FnMut(&Self) -> bool) {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         while !holds(self) {
             if let Some(status) = self.child.try_wait().expect("a child process") {
                 panic!("the node ended ({status}) before it {what}; its log ends so:\n{}", self.log_tail());
             }
             assert!(Instant::now() < deadline, "no node that {what}; its log ends so:\n{}", self.log_tail());
-            sleep_between_polls();
+            park_timeout(interval);
         }
     }
 
@@ -286,7 +297,7 @@ impl NodeProcess {
     /// # Panics
     /// If the node does not settle in time, or has ended.
     pub fn wait_settled(&mut self, live: usize) {
-        self.wait_until("has settled", |node| node.slot_table_if_settled(live).is_some());
+        self.poll("has settled", STATUS_POLL_INTERVAL, |node| node.slot_table_if_settled(live).is_some());
     }
 
     /// The node's slot table, or `None` until it has settled as in [`NodeProcess::wait_settled`].
@@ -343,7 +354,7 @@ impl Drop for NodeProcess {
 pub fn wait_until_slot_tables_agree(nodes: &mut [NodeProcess]) {
     let live = nodes.len();
     let Some((first, others)) = nodes.split_first_mut() else { return };
-    first.wait_until("agrees with the others", |first| {
+    first.poll("agrees with the others", STATUS_POLL_INTERVAL, |first| {
         let slots = first.slot_table_if_settled(live);
         slots.is_some() && others.iter().all(|other| other.slot_table_if_settled(live) == slots)
     });
@@ -384,11 +395,6 @@ pub fn cpu_time_of(pid: u32) -> Duration {
     let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
     let ticks: u64 = fields.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND)
-}
-
-/// The pause between two checks of another process, for which there is no event to wait for.
-fn sleep_between_polls() {
-    std::thread::park_timeout(Duration::from_millis(10));
 }
 
 /// Several nodes that form a cluster.
