@@ -304,6 +304,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = ".ci/ignored long"]
     fn every_operation_encodes_one_well_formed_request() {
         for name in [
             "ping",

@@ -179,7 +179,7 @@ impl Churn {
         }
         worst.zone_sharing = worst.zone_sharing.max(sharing);
         worst.sharers = worst.sharers.max(pairs.len() as f64 / self.nodes.len() as f64);
-        worst.runs = worst.runs.max(self.placement.slot_range_count());
+        worst.runs = worst.runs.max(slot_range_count(&self.placement));
         for (node, candidate) in self.nodes.iter().enumerate() {
             let fair = f64::from(SLOTS) * f64::from(candidate.weight) / weights;
             widen_load_range(&mut worst.owners, owned[node], fair);
@@ -192,6 +192,11 @@ impl Churn {
     fn index(&self, node: Identity) -> Option<usize> {
         self.nodes.binary_search_by_key(&node, |candidate| candidate.identity).ok()
     }
+}
+
+/// The number of entries that CLUSTER SLOTS would have.
+fn slot_range_count(placement: &Holders) -> usize {
+    1 + (1..SLOTS).filter(|slot| !placement.holders(*slot).eq(placement.holders(slot - 1))).count()
 }
 
 /// Extends a range of load factors to include this node. A difference of one slot is ignored.

@@ -240,9 +240,9 @@ fn script_runs_every_ignored_test() {
     let (gate, nightly) = (read(".ci/run"), read(".ci/nightly"));
     let mut places = Vec::new();
     for source in sources() {
-        // Ignored tests in `cluster-tests` must run in `.ci/run`. Only those of `upgrade.rs`, which need a second
+        // Ignored tests of real clusters must run in `.ci/run`. Only those of `upgrade.rs`, which need a second
         // build, may be left to `.ci/nightly`.
-        let may_wait = !source.path.starts_with("cluster-tests/") || source.path.ends_with("/upgrade.rs");
+        let may_wait = !source.path.starts_with("cluster-tests/tests/") || source.path.ends_with("/upgrade.rs");
         for ((number, line), next) in source.lines().zip(source.text.lines().skip(1)) {
             let line = line.trim();
             let is_ignored = line.starts_with("#[ignore") || line.starts_with("#[cfg_attr") && line.contains(" ignore");
@@ -256,6 +256,18 @@ fn script_runs_every_ignored_test() {
         }
     }
     assert_no_violations("ignored tests that no script runs: see CONTRIBUTING.md", &places);
+}
+
+#[test]
+fn gate_runs_every_program_of_tests_that_cargo_test_leaves_out() {
+    let commands = read(".ci/run") + &read(".cargo/config.toml");
+    let commands: String = commands.lines().filter(|line| !line.contains("--no-run")).collect();
+    let manifests: String = crates().iter().map(|folder| read(&format!("{folder}Cargo.toml"))).collect();
+    let targets = manifests.split("[[test]]\n").skip(1).filter_map(|rest| rest.split("\n\n").next());
+    let left_out =
+        targets.filter(|target| target.contains("test = false")).filter_map(|target| target.split('"').nth(1));
+    let (run, forgotten): (Vec<_>, Vec<_>) = left_out.partition(|name| commands.contains(&format!("--test {name}")));
+    assert!(!run.is_empty() && forgotten.is_empty(), "no command runs {forgotten:?}");
 }
 
 #[test]
@@ -345,18 +357,16 @@ fn import_graph(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
 
 #[test]
 fn rooms_of_the_server_import_only_those_below_them() {
-    ["server/crates/runtime/src/", "server/crates/commands/src/", "server/crates/node/src/"]
-        .into_iter()
-        .for_each(assert_no_upward_imports);
+    ["runtime", "commands", "node"].into_iter().for_each(assert_no_upward_imports);
 }
 
-fn assert_no_upward_imports(folder: &str) {
+fn assert_no_upward_imports(name: &str) {
     let guide = read("ARCHITECTURE.md");
-    let list = guide.lines().skip_while(|line| !line.starts_with(folder)).skip(1);
-    let rooms: Vec<&str> = list.map_while(|line| line.strip_prefix("  ")?.split('/').next()).collect();
+    let list = guide.lines().skip_while(|line| !line.starts_with(&format!("  {name}/ "))).skip(1);
+    let rooms: Vec<&str> = list.map_while(|line| line.strip_prefix("    ")?.split('/').next()).collect();
     let depth =
         |module: &RustPath| rooms.iter().position(|room| *room == module[0]).expect("the guide lists each room");
-    let mut imports = import_graph(folder);
+    let mut imports = import_graph(&format!("server/crates/{name}/src/"));
     // The crate's root may import every layer.
     imports.retain(|module, _| module[0] != "lib");
     let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();

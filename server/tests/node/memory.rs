@@ -80,6 +80,7 @@ fn assert_used_memory_matches_allocator(connection: &mut Connection, after: &str
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn flushed_node_holds_as_many_keys_as_before() {
     let node = NodeProcess::start_standalone(&["--maxmemory", "60mb"]);
     let mut connection = node.connect();
@@ -93,6 +94,7 @@ fn flushed_node_holds_as_many_keys_as_before() {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn used_memory_equals_the_allocators_figure() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
@@ -147,6 +149,7 @@ fn key_count_range_while_writing(connection: &mut Connection, from: usize, round
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn a_full_node_keeps_a_steady_number_of_keys() {
     let node = NodeProcess::start_standalone(&["--maxmemory", "32mb"]);
     let mut connection = node.connect();
@@ -158,6 +161,7 @@ fn a_full_node_keeps_a_steady_number_of_keys() {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn lower_maxmemory_evicts_keys_and_refuses_no_write() {
     let node = NodeProcess::start_standalone(&["--maxmemory", "40mb"]);
     let mut connection = node.connect();
@@ -204,6 +208,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn replies_that_clients_do_not_read_evict_no_key() {
     let node = node_without_tcache(&["--maxmemory", "64mb"]);
     let mut connection = node.connect();
@@ -236,6 +241,7 @@ fn clients_with_the_largest_buffers_are_closed_beyond_maxmemory_clients() {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn large_collection_is_freed_in_the_background() {
     let node = node_without_tcache(&[]);
     let (mut connection, mut wire) = (node.connect(), node.connect_raw());

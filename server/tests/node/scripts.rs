@@ -151,6 +151,7 @@ fn transaction_on_the_thread_of_an_endless_script_runs_whole_or_not_at_all() {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn texts_of_scripts_evict_no_key() {
     let node = NodeProcess::start_standalone(&["--maxmemory", "32mb"]);
     let mut wire = node.connect_raw();

@@ -73,6 +73,7 @@ fn spop_takes_distinct_members_and_leaves_the_others() {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn absurd_counts_are_refused_without_using_memory() {
     let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();

@@ -296,6 +296,7 @@ fn shared_connection_that_loaded_twice_gets_one_nil_the_next_time() {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn hundred_thousand_keys_are_loaded_at_once_also_in_one_slot() {
     for tag in ["", "{one}"] {
         let (_node, mut client) = start_node_with_shield_rule("LEASE 60s");

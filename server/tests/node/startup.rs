@@ -181,7 +181,7 @@ impl Drop for Demo {
 }
 
 #[test]
-#[ignore = ".ci/ignored long"]
+#[ignore = ".ci/ignored heavy"]
 fn demo_plays_its_scenes_until_it_is_interrupted() {
     let (mut demo, port, text) = Demo::start();
     assert!(text.contains(&format!("3 nodes on ports {port}, {}, {}.", port + 1, port + 2)), "{text}");

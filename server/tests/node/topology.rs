@@ -161,6 +161,7 @@ fn status_fails_at_a_node_without_a_cluster() {
 }
 
 #[test]
+#[ignore = ".ci/ignored heavy"]
 fn tools_stop_waiting_at_their_timeout() {
     let cluster = ClusterProcess::start(2, &["--suspicion-timeout", "60s"]);
     cluster.nodes[1].freeze();

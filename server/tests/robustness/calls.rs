@@ -211,6 +211,7 @@ fn every_command_with_random_arguments_gets_a_reply() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn random_commands_of_several_clients_get_replies() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
@@ -224,6 +225,7 @@ fn random_commands_of_several_clients_get_replies() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn random_commands_in_a_transaction_get_replies() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");

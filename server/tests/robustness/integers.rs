@@ -153,6 +153,7 @@ fn call_with_each_edge_case(calls: &[&str]) {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn extreme_number_closes_no_connection_and_causes_no_internal_error() {
     call_with_each_edge_case(&INTEGER_CALL_TEMPLATES);
 }

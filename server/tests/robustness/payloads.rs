@@ -68,6 +68,7 @@ fn mutate(payload: &mut Vec<u8>, rng: &mut fastrand::Rng) {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn damaged_payload_is_refused_or_gives_a_valid_value() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");

@@ -2,11 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use rondache_config::{
-    cluster::{PartitionPolicy, ReadFrom},
-    parameters,
-    settings::Settings,
-};
+use rondache_cluster::table::REPLICAS_MAX;
+use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 
 use super::{
     partition::cut_in_two,
@@ -96,11 +93,7 @@ impl Scenario {
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
             Self::Blackout | Self::FalseStart | Self::Restart => Options { has_dir: true, ..options },
-            Self::FullRows => {
-                let mut settings = Settings::default();
-                parameters::lookup("replicas").unwrap().set(&mut settings, "16").unwrap();
-                Options { replicas: settings.cluster.replicas, ..options }
-            }
+            Self::FullRows => Options { replicas: REPLICAS_MAX, ..options },
             Self::Several => Options { asks: Workload::Several, ..options },
             Self::Replicas => {
                 let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };

@@ -7,7 +7,7 @@ mod network;
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use rondache_cluster::{member::Health, membership::GossipSettings};
+use rondache_cluster::member::Health;
 
 use self::network::Network;
 

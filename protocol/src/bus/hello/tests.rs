@@ -65,8 +65,7 @@ fn members_exchange_identity_and_purpose() {
     assert_eq!((at_dialer.purpose, at_accepter.purpose), (purpose, purpose));
 }
 
-/// The dialer's side is hard-coded as in release 0.2, which offers the versions 1 to 2. It must not change while
-/// this program speaks version 2.
+/// The dialer's side is hard-coded as in release 0.2. It must not change while this program speaks version 2.
 #[test]
 fn dialer_of_version_2_is_understood() {
     let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "s")).unwrap();
@@ -79,7 +78,7 @@ fn dialer_of_version_2_is_understood() {
     let mut noise = builder.psk(2, &key).unwrap().prologue(opening).unwrap().build_responder().unwrap();
     let (mut plain, mut sealed) = (vec![0; RECORD_LEN_MAX], vec![0; RECORD_LEN_MAX]);
     noise.read_message(ephemeral, &mut plain).unwrap();
-    let len = noise.write_message(&[1, 2, 1, 9, 7, 3, 0], &mut sealed).unwrap();
+    let len = noise.write_message(&[2, 2, 1, 9, 7, 3, 0], &mut sealed).unwrap();
     let (peer, answer, records) =
         accepter.on_frame(parse_frame(&encode_handshake_frame(2, &sealed[..len]))).unwrap().admit().unwrap();
     let identity = Identity { generation: 7, id: NodeId(3) };

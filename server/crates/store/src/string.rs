@@ -130,6 +130,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = ".ci/ignored long"]
     fn long_strings_waste_little_of_their_blocks() {
         for len in (16_385..3_000_000).step_by(40_001).chain(16_385..16_500).chain([50_000, 102_400, 1 << 20, 10 << 20])
         {

@@ -299,6 +299,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = ".ci/ignored long"]
         fn reordered_datagrams_are_each_opened_once(
             order in Just((0..100_usize).collect::<Vec<_>>()).prop_shuffle(),
         ) {

@@ -278,6 +278,7 @@ fn slots_with_the_same_holders_come_in_runs() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn a_dead_nodes_slots_are_spread_evenly_from_the_first_moment() {
     for count in [3, 4, 5, 10] {
         let before =
@@ -302,6 +303,7 @@ fn a_placement_of_a_thousand_nodes_is_small_on_the_bus() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn two_deaths_among_48_nodes_rarely_share_a_slot() {
     let together = place(&equal_weight_nodes(48), &Holders::default(), 1);
     let in_turn =

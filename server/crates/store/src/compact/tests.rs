@@ -182,6 +182,7 @@ fn countless_prefixes_share_one_dictionary() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn dictionaries_follow_the_values_and_stay_few() {
     let store = Store::new(1);
     let (mut compactor, task) =

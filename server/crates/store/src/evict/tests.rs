@@ -27,6 +27,7 @@ fn put(ks: &mut Keyspace<'_>, name: &str, ttl: Ttl) {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn large_shard_loses_the_same_share_of_its_keys_as_the_others() {
     for (evict, is_on) in POLICIES.into_iter().flat_map(|policy| [(policy, false), (policy, true)]) {
         let store = Store::new(1);

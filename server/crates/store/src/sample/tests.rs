@@ -81,6 +81,7 @@ impl Cache {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn miniatures_predict_the_misses_at_other_sizes() {
     const READS: u64 = 60_000;
     for ttl_ms in [None, Some(15_000)] {
@@ -126,6 +127,7 @@ fn misses_have_their_causes() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn sample_stays_within_its_share_of_the_memory() {
     let mut cache = Cache::new(20_000);
     for _ in 0..100_000 {

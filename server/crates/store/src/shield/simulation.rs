@@ -255,6 +255,7 @@ fn run_all_seeds(clients: Workload, is_shielded: bool) -> Vec<Outcome> {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn cache_agrees_with_the_origin_and_causes_few_loads() {
     let kinds = [
         DEFAULT_WORKLOAD,

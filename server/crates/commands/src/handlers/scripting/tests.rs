@@ -220,6 +220,7 @@ fn patterns_match_as_in_lua() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn script_over_memory_or_stack_limit_fails_and_next_script_runs() {
     for script in [
         "return string.rep('x', 1e10)",

@@ -546,6 +546,7 @@ const DIRECT_CHECK_COUNT: usize = 7;
 
 /// Compares the replies with those of a node without shield rules, on which each TTL is longer by `STALE`.
 #[test]
+#[ignore = ".ci/ignored long"]
 fn key_exists_for_all_reads_and_deletions_or_for_none() {
     for seed in 0..4 {
         let (mut random, stale_ms) = (fastrand::Rng::with_seed(seed), seed % 2 * 2000);

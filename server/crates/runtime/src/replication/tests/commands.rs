@@ -74,6 +74,7 @@ fn every_write_has_a_pattern() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn replica_equals_its_owner_after_every_command() {
     let (mut world, slot, mut now_ms) = (World::new(2, 1), slot_of(b"{t}"), NOW_MS);
     world.assign_slot_to_first_node(slot);

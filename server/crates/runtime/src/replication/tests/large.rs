@@ -123,6 +123,7 @@ fn write_to_a_collection(world: &mut World, rng: &mut fastrand::Rng) {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn large_collections_are_copied_in_pieces_while_they_change() {
     for seed in 0..6 {
         let (mut world, mut rng) = (world_with_large_collections(seed), fastrand::Rng::with_seed(seed));
@@ -147,6 +148,7 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
 }
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn large_collections_are_saved_in_pieces_as_they_were() {
     let (mut world, mut rng) = (world_with_large_collections(1), fastrand::Rng::with_seed(1));
     let node = world.0[0].node.clone();

@@ -98,6 +98,7 @@ const GENERIC_NON_INVALIDATING_WRITES: &str = "!persist K, !expire K 999 gt, cop
 const SKIPPED_COMMANDS: [&str; 4] = ["restore", "move", "swapdb", "invalidate"];
 
 #[test]
+#[ignore = ".ci/ignored long"]
 fn every_write_has_its_result_after_a_partition() {
     let lines = |text: &'static str| text.split(", ").filter(|line| !line.is_empty());
     let (mut tried, mut wrong) = (SKIPPED_COMMANDS.to_vec(), Vec::new());

@@ -48,6 +48,7 @@ fn key(number: u16) -> Vec<u8> {
 
 proptest! {
     #[test]
+    #[ignore = ".ci/ignored long"]
     fn any_sequence_of_edits_matches_a_map(ops in proptest::collection::vec(op(), 0..1500)) {
         let (mut table, mut model) = (IndexedTable::new(), HashMap::new());
         for op in ops {
@@ -77,6 +78,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = ".ci/ignored long"]
     fn a_scan_returns_every_entry_that_is_present_all_the_time(
         start in 0..400_u16,
         count in 1..40_usize,

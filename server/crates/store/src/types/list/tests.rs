@@ -93,6 +93,7 @@ fn apply(op: Op, list: &mut List, model: &mut VecDeque<Vec<u8>>, limits: &Encodi
 
 proptest! {
     #[test]
+    #[ignore = ".ci/ignored long"]
     fn any_sequence_of_edits_matches_a_deque(
         ops in proptest::collection::vec(op(), 0..200),
         size in prop_oneof![Just(-1), Just(-2), Just(0), Just(1), Just(3), Just(10)],
