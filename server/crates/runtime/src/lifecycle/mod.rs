@@ -11,8 +11,8 @@
 //! | [`snapshots`] | saves and loads the keys |
 //! | [`expiring`], `evicting` | remove keys in the background |
 //! | `compacting` | compresses strings, and defragments memory |
-//! | [`topology_push`] | notifies clients of new routes |
-//! | [`periodic`] | samples rates, and checks the certificates' files |
+//! | `topology_push` | notifies clients of new routes |
+//! | `periodic` | samples rates, and checks the certificates' files |
 //! | [`local`] | requests of a service that embeds the node |
 
 mod advertise;

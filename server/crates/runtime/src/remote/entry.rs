@@ -76,7 +76,7 @@ pub enum Progress {
     /// This node's own writes must first be acknowledged by replicas.
     Written(Vec<UnackedWrite>),
     /// Many reply bytes are buffered. Send the complete replies to the client first: see
-    /// [`RemoteBatch::take_ready_replies`].
+    /// `RemoteBatch::take_ready_replies`.
     Partial,
     /// Every request of the batch has a reply or has failed.
     Complete,

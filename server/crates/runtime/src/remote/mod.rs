@@ -16,7 +16,7 @@
 //! | `merge` | the reply of a command that was split over slots or nodes |
 //! | `owner` | the other end: runs the requests that arrive |
 //! | `late` | replies and invalidations that are sent later |
-//! | [`broadcast`] | messages for the subscribers of other nodes |
+//! | `broadcast` | messages for the subscribers of other nodes |
 //!
 //! 1. The entry node's worker executes a batch. `executor::place` finds the requests for slots of other nodes, which are
 //!    collected in a `RemoteBatch` instead. Each write gets a write id.

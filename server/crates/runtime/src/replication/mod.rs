@@ -7,10 +7,10 @@
 //! | `inbound` | the state of a peer's stream, kept between two connections |
 //! | `ahead` | prefetches memory for the next records |
 //! | [`mover`] | makes replicas, slot by slot |
-//! | [`link`] | carries a stream over a connection |
+//! | `link` | carries a stream over a connection |
 //! | `shedding` | eviction for a replica that is short of memory |
 //!
-//! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only [`link`] does I/O.
+//! Records wait in [`Outgoing`] streams; see [`rondache_store::replicate`]. Only `link` does I/O.
 
 mod ahead;
 pub mod apply;
@@ -89,7 +89,7 @@ struct StreamFailures {
 pub struct ReplicationReceivers {
     /// Events for the coordinator.
     pub events: mpsc::UnboundedReceiver<(u16, Event)>,
-    /// New streams that need a connection: see [`link::send`].
+    /// New streams that need a connection: see `link::send`.
     pub opened: mpsc::UnboundedReceiver<Arc<Outgoing>>,
 }
 

@@ -14,7 +14,7 @@
 //! | `losses` | reports what faults have cost |
 //! | `departure` | a node that leaves |
 //! | `merge` | two clusters that become one |
-//! | [`reports`] | keys, memory, lag and clocks that members report to each other |
+//! | `reports` | keys, memory, lag and clocks that members report to each other |
 //! | `restart`, `stop` | a whole cluster that starts again, and that stops |
 //! | `status` | the status for users and operators |
 //! | `streams` | replication streams and forward links on the workers |

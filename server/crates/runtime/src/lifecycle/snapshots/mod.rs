@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`files`] | the files in `dir`, and which of them a start uses |
 //! | [`saving`] | writes a snapshot: on request, by `save`, and at the end of the node |
-//! | [`loading`] | reads one |
+//! | `loading` | reads one |
 //!
 //! [`restart`](rondache_cluster::restart) decides which node of a cluster loads which slots.
 

@@ -4,11 +4,11 @@
 //! local replies   +OK   :1  ·        $1 a  ·  ·
 //! items                     ▲ peer 2       ▲  ▲ peer 1 (two in one frame)
 //! ```
-//! Requests that ran on this node leave their replies in one buffer, `local`. Each remote request ([`RemoteRequest`])
+//! Requests that ran on this node leave their replies in one buffer, `local`. Each remote request (`RemoteRequest`)
 //! knows at which position of that buffer its own reply belongs. When every item has a reply,
 //! [`RemoteBatch::assemble_replies`] merges them in the order of the requests.
 //!
-//! A plain batch needs nothing more. Every other [`Kind`] has a module with its state and logic.
+//! A plain batch needs nothing more. Every other `Kind` has a module with its state and logic.
 
 pub(crate) mod all_slots;
 pub(crate) mod blocking;
