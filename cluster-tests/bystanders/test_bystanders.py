@@ -2,7 +2,7 @@
 
     cargo build --release && python3 -W ignore -m unittest discover -v cluster-tests/bystanders
 
-Waits and peaks mean little in the tests' own build, so these tests need a `release` build, and the machine to themselves.
+Waits and peaks mean little in an unoptimised build, so these tests need a `release` build, and the machine to themselves.
 """
 
 import contextlib

@@ -65,8 +65,10 @@ pub fn since(earlier: Instant) -> Duration {
 #[cfg(feature = "testing")]
 pub mod simulated {
     use std::{
-        cell::Cell,
+        cell::{Cell, RefCell},
+        future::poll_fn,
         sync::LazyLock,
+        task::{Poll, Waker},
         time::{Duration, Instant},
     };
 
@@ -81,6 +83,7 @@ pub mod simulated {
 
     thread_local! {
         static TIMES: Cell<Option<Times>> = const { Cell::new(None) };
+        static SLEEPERS: RefCell<Vec<Waker>> = const { RefCell::new(Vec::new()) };
     }
 
     /// Sets this thread's clocks. `None`: use the machine's clocks again.
@@ -95,7 +98,25 @@ pub mod simulated {
         *BOOT + Duration::from_millis(boot_ms)
     }
 
-    pub(crate) fn times() -> Option<Times> {
+    /// This thread's clocks. `None`: it uses those of the machine.
+    #[inline]
+    pub fn times() -> Option<Times> {
         TIMES.get()
+    }
+
+    /// Waits until this thread's clock shows `deadline`. It reads the clock again at each [`wake_sleepers`].
+    pub fn sleep_until(deadline: Instant) -> impl Future<Output = ()> {
+        poll_fn(move |cx| {
+            if super::instant() >= deadline {
+                return Poll::Ready(());
+            }
+            SLEEPERS.with_borrow_mut(|sleepers| sleepers.push(cx.waker().clone()));
+            Poll::Pending
+        })
+    }
+
+    /// Wakes the tasks in [`sleep_until`]. Call it when time has passed.
+    pub fn wake_sleepers() {
+        SLEEPERS.take().into_iter().for_each(Waker::wake);
     }
 }

@@ -26,7 +26,7 @@ use rondache_system::{
     clock::simulated::{self, Times},
     disk::simulated::{MemoryDisk, mount},
 };
-use tokio::{runtime::Runtime, time::advance};
+use tokio::runtime::Runtime;
 use xxhash_rust::xxh3::Xxh3;
 
 pub(super) use self::faults::{Faults, Guarantee};
@@ -201,7 +201,7 @@ impl World {
     pub(super) fn new(seed: u64, options: Options) -> Self {
         // Code that uses the thread's own random generator must also repeat with the same seed.
         fastrand::seed(seed);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
         Self {
             random: fastrand::Rng::with_seed(seed),
             is_strict: false,
@@ -323,11 +323,9 @@ impl World {
 
     fn step(&mut self) {
         self.now_ms += STEP_MS;
-        self.runtime.block_on(async {
-            advance(Duration::from_millis(STEP_MS)).await;
-            // Lets the tasks run that the new time has woken.
-            tokio::task::yield_now().await;
-        });
+        simulated::set(Some(Times { unix_ms: BEGAN_UNIX_MS + self.now_ms, boot_ms: BEGAN_BOOT_MS + self.now_ms }));
+        simulated::wake_sleepers();
+        self.runtime.block_on(tokio::task::yield_now());
         let handle = self.runtime.handle().clone();
         let _in_runtime = handle.enter();
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now_ms) {

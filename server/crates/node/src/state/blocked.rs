@@ -28,13 +28,10 @@ use rondache_store::{
     shield::tally::WaitGuard,
     waiters::{Ticket, Waiter},
 };
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep_until},
-};
+use tokio::{sync::oneshot, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, unacked::UnackedWrite};
+use super::{Node, timer::sleep_until, unacked::UnackedWrite};
 use crate::report::stats::Stats;
 
 /// The reply after CLIENT UNBLOCK … ERROR.

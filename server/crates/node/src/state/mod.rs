@@ -9,6 +9,7 @@ pub mod progress;
 pub mod snapshots;
 pub mod survey;
 pub(crate) mod sweep;
+pub mod timer;
 pub mod unacked;
 mod users;
 

@@ -16,9 +16,8 @@ use std::{
 
 use rondache_request::failure::ForwardFailure;
 use rondache_store::{keyspace::WrittenSlot, replicate::outgoing::Outgoing};
-use tokio::time::{Instant, timeout_at};
 
-use super::Node;
+use super::{Node, timer};
 
 /// How often a waiting write checks for new replicas.
 const REPLICA_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
@@ -152,12 +151,15 @@ pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>,
         return;
     }
     let is_optional = unacked.iter().all(|write| write.is_optional);
-    let deadline = Instant::now() + if is_optional { patience.min(OPTIONAL_ACK_TIMEOUT) } else { patience };
+    let deadline = timer::now() + if is_optional { patience.min(OPTIONAL_ACK_TIMEOUT) } else { patience };
     let mut lost = Vec::new();
     loop {
-        let until = deadline.min(Instant::now() + REPLICA_REFRESH_INTERVAL);
-        let confirmed = timeout_at(until, poll_fn(|cx| poll_all_confirmed(node, unacked, cx))).await;
-        if confirmed.is_ok() || Instant::now() >= deadline {
+        tokio::select! {
+            biased;
+            () = poll_fn(|cx| poll_all_confirmed(node, unacked, cx)) => break,
+            () = timer::sleep_until(deadline.min(timer::now() + REPLICA_REFRESH_INTERVAL)) => {}
+        }
+        if timer::now() >= deadline {
             break;
         }
         *unacked = std::mem::take(unacked).into_iter().flat_map(|write| write.refresh_replicas(node)).collect();

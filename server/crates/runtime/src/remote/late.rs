@@ -8,6 +8,7 @@ use rondache_node::{
     Node,
     state::{
         blocked::{BlockedHandle, Unblocked},
+        timer,
         unacked::{self, UnackedWrite},
     },
 };
@@ -17,7 +18,6 @@ use rondache_protocol::bus::{
 };
 use rondache_request::encode::FRAME_LEN_MAX;
 use rondache_store::{keyspace::WrittenSlot, observer::Observer};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Appends a frame with the replication position of each slot that request frame `id` has written to, for a later WAIT.
@@ -89,7 +89,7 @@ pub(super) async fn reply_when_unblocked(
 ) {
     let unblocked = tokio::select! {
         biased;
-        unblocked = blocked.wait(&node, Instant::now()) => unblocked,
+        unblocked = blocked.wait(&node, timer::now()) => unblocked,
         () = ended.cancelled() => return blocked.abandon(&node),
     };
     let mut answer = match unblocked {
