@@ -162,6 +162,7 @@ async fn run_mixed_workload(
     };
     let mut round: u64 = 0;
     while !stop.load(Ordering::Relaxed) {
+        progress.pace().await;
         round += 1;
         let at = round / 6 % KEYS_PER_CLIENT;
         let command = ["SET", "GET", "INCR", "LPUSH", "HSET", "DEL"][(round % 6) as usize];

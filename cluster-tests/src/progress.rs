@@ -50,6 +50,14 @@ impl Progress {
         self.done.load(Relaxed)
     }
 
+    /// Pauses a client between two requests, unless the test is waiting for them. The cluster then gets the processor
+    /// for the work that the test does wait for.
+    pub async fn pace(&self) {
+        if self.wanted.load(Relaxed) == u64::MAX {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+    }
+
     /// Waits for `count` more steps, or until no client is working any more. Only one caller at a time is supported.
     pub async fn wait_for_steps(&self, count: u64) {
         let wanted = self.done.load(SeqCst) + count;
