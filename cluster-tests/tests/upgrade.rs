@@ -64,13 +64,13 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
         cluster
             .nodes
             .iter()
-            .all(|node| node.status()["cluster_version"] == 2 && !node.log().contains("version 3 has arrived"))
+            .all(|node| node.status()["cluster_version"] == 3 && !node.log().contains("version 4 has arrived"))
     );
-    assert!(expect_error(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1").contains("cluster version 3"));
+    assert!(expect_error(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1").contains("cluster version 4"));
 
     let raise = |cluster: &mut ClusterProcess| {
         call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET upgrade-delay 1s");
-        for news in ["a message of version 3 has arrived", "an effect of version 3 has arrived"] {
+        for news in ["a message of version 4 has arrived", "an effect of version 4 has arrived"] {
             cluster.nodes.iter_mut().for_each(|node| node.wait_until(news, |node| node.log().contains(news)));
         }
     };

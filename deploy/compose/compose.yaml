@@ -35,6 +35,7 @@ services:
       replicas: 3
     environment:
       RONDACHE_JOIN: rondache
+      RONDACHE_EXPECT_NODES: ${EXPECT_NODES:-2}
       RONDACHE_MAXMEMORY: ${MAXMEMORY:-256mb}
       # With SENTINEL_PORT=26379, containers of this network find a node by Sentinel's protocol.
       RONDACHE_SENTINEL_PORT: ${SENTINEL_PORT:-0}

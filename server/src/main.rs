@@ -24,7 +24,12 @@ use rondache_node::{
     Node,
     report::{log_queue, logging},
 };
-use rondache_runtime::lifecycle::{limits, member::finish_merge, reload::reload, start, systemd};
+use rondache_runtime::lifecycle::{
+    limits,
+    member::{finish_merge, report_merge},
+    reload::reload,
+    start, systemd,
+};
 use rondache_server::{ConfigError, RunningNode, Settings};
 use rondache_system::os;
 use tokio::{
@@ -37,6 +42,9 @@ const EXIT_USAGE: u8 = 2;
 
 /// The exit code after an interrupt that shells expect.
 const EXIT_INTERRUPTED: i32 = 130;
+
+/// Tells the program, when it has started itself again for a merge, how many keys it has dropped.
+const MERGED_KEYS_ENV_VAR: &str = "KEYS_DROPPED_BY_RONDACHE";
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -114,6 +122,8 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     limits::default_memory_limits_from_container(&mut settings);
     let running = RunningNode::start(settings.clone())?;
     let node = running.node().clone();
+    let keys = env::var(MERGED_KEYS_ENV_VAR).ok().and_then(|keys| keys.parse().ok()).unwrap_or(0);
+    report_merge(&node, keys);
     node.memory.manage_process_memory(starts_small, &allocator::Jemalloc);
     signals.runtime.spawn(systemd::report(node.clone()));
     signals.runtime.spawn(reload_config_on_signal(hangup, node.clone(), settings, started_in.clone()));
@@ -131,6 +141,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         // To merge into another cluster, the node must restart. Do that with `exec`, so that no supervisor is needed.
         let mut args = env::args_os();
         let mut again = Command::new(env::current_exe()?);
+        again.env(MERGED_KEYS_ENV_VAR, node.count_keys().owned.to_string());
         return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
     }
     node.cluster.control.loss().map_or(Ok(()), |loss| Err(loss.into()))

@@ -215,6 +215,11 @@ impl NodeProcess {
         self.signal(Signal::CONT);
     }
 
+    /// Leaves the node as it is, for a time that is part of a fault or of a client's pace. Events need `wait_until`.
+    pub fn leave_alone_for(&self, duration: Duration) {
+        std::thread::sleep(duration);
+    }
+
     /// Sends SIGTERM, so that the node leaves the cluster and stops.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);

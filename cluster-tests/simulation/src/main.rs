@@ -11,3 +11,7 @@ mod churn;
 mod clusters;
 mod gossip;
 mod models;
+
+/// The node's allocator. With the system's, a run takes a tenth longer.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -176,7 +176,7 @@ fn fill_with_every_type(wire: &mut Wire) {
 fn assert_same_data(node: SocketAddr, server: SocketAddr) {
     let (is_same, output) = run_cli(&format!("import redis://{server} --node {node} --scan"));
     assert!(is_same && output.contains("Copied: 0 keys"), "{output}");
-    assert_eq!(key_counts(node), key_counts(server));
+    wait_until("the numbers of keys are equal", || key_counts(node) == key_counts(server));
 }
 
 fn key_counts(addr: SocketAddr) -> Vec<String> {

@@ -308,27 +308,20 @@ fn snapshot_is_not_used_if_another_node_has_served_since() {
 #[test]
 fn node_that_has_crashed_voids_the_snapshots_also_from_another_port() {
     let mut cluster = cluster_with_outdated_snapshot();
-    restart_without_restore_wait(&mut cluster.nodes[1]);
+    cluster.restart(1);
     let seed = cluster.nodes[1].addr();
     cluster.nodes[0].start_again_at(free_addr(), &["--join".to_owned(), seed.to_string()]);
     cluster.wait_settled(2);
-    let mut wire = cluster.nodes[0].connect_raw();
-    wait_until("the values are deleted", || wire.query_text("DBSIZE") == "0");
+    assert_key_count(&cluster.nodes[0], 0);
 }
 
 #[test]
-fn restored_values_are_deleted_when_a_late_node_shows_that_they_are_outdated() {
+fn restored_keys_stay_as_of_the_stop_when_a_member_comes_late() {
     let mut cluster = cluster_with_outdated_snapshot();
     restart_without_restore_wait(&mut cluster.nodes[1]);
-    assert_key_count(&cluster.nodes[1], KEYS);
     cluster.restart(0);
     cluster.wait_settled(2);
-    let mut wire = cluster.nodes[0].connect_raw();
-    wait_until("the values are deleted", || wire.query_text("DBSIZE") == "0");
-    wire.assert_reply("SELECT 9|LLEN jobs", "+OK|:2|");
-    wait_until("the loss is reported", || {
-        cluster.nodes.iter().any(|node| node.log().contains("cannot list its changes"))
-    });
+    assert_key_count(&cluster.nodes[0], KEYS);
 }
 
 #[test]

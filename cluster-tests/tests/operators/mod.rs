@@ -3,6 +3,7 @@
 mod addresses;
 mod limits;
 mod paths;
+mod routine;
 mod starts;
 mod stops;
 

@@ -94,7 +94,7 @@ fn no_work_is_left_unfinished() {
 
 #[test]
 fn tests_wait_for_what_they_need_instead_of_sleeping() {
-    let calls = ["thread::sleep", "time::sleep"].map(|name| format!("{name}("));
+    let calls = [["thread", "sleep"], ["time", "sleep("]].map(|path| path.join("::"));
     let is_sleep = |line: &str| calls.iter().any(|call| line.contains(call));
     let places: Vec<String> =
         sources().iter().filter(|source| source.is_test()).flat_map(|source| source.matching_lines(is_sleep)).collect();

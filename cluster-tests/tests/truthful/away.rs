@@ -141,7 +141,7 @@ fn node_that_is_cut_off_for_longer_than_forget_after_yields() {
 
 /// Until a cut-off node is forgotten, a stop of the others waits for it.
 const FORGET_SOON: [&str; 2] = ["--forget-after", "2s"];
-const MISSED_STOP_WARNING: &str = "was away while the cluster was stopped";
+const MERGE_REPORT: &str = "merged into a cluster that had run apart";
 
 /// Three machines, of which the first is cut off. The two others have deleted 1,000 keys, and then stopped.
 fn machines_after_missed_stop() -> Option<Machines> {
@@ -152,22 +152,23 @@ fn machines_after_missed_stop() -> Option<Machines> {
     Some(machines)
 }
 
+fn assert_first_machine_merges_and_brings_no_deleted_key(machines: &mut Machines) {
+    machines.nodes[0].wait_until("has merged", |node| node.log().contains(MERGE_REPORT));
+    wait_until_slot_tables_agree(&mut machines.nodes);
+    let kept = [0..1_000, 1_000..3_000].map(|keys| count_keys_with_value(&machines.nodes[0], keys, "old"));
+    assert!(kept[0] == 0 && kept[1] > 0, "{kept:?}");
+}
+
 #[test]
 fn node_that_is_cut_off_during_a_stop_of_the_others_brings_no_deleted_key_back() {
     let Some(mut machines) = machines_after_missed_stop() else { return };
     machines.heal(1);
-    for at in 1..3 {
-        machines.start_again(at..at + 1, &FORGET_SOON);
-        machines.nodes[..=at].iter_mut().for_each(|node| node.wait_settled(at + 1));
-        machines.nodes[0].wait_until("has no deleted key", |node| count_keys_with_value(node, 0..1_000, "old") == 0);
-    }
-    wait_until_slot_tables_agree(&mut machines.nodes);
-    assert_eq!(count_keys_with_value(&machines.nodes[1], 0..1_000, "old"), 0);
-    assert_eq!(machines.nodes[0].log().matches(MISSED_STOP_WARNING).count(), 1, "one deletion is enough");
+    machines.start_again(1..3, &FORGET_SOON);
+    assert_first_machine_merges_and_brings_no_deleted_key(&mut machines);
 }
 
 #[test]
-fn restarts_before_and_after_the_return_of_a_node_that_missed_a_stop_bring_no_deleted_key_back() {
+fn restarts_before_the_return_of_a_node_that_missed_a_stop_bring_no_deleted_key_back() {
     let Some(mut machines) = machines_after_missed_stop() else { return };
     machines.start_again(1..3, &FORGET_SOON);
     // After a rolling restart, no process is left that has loaded a snapshot.
@@ -179,12 +180,7 @@ fn restarts_before_and_after_the_return_of_a_node_that_missed_a_stop_bring_no_de
     machines.nodes[1..].iter_mut().for_each(|node| node.wait_settled(2));
     assert_eq!(count_keys_with_value(&machines.nodes[1], 0..3_000, "old"), 2_000);
     machines.heal(1);
-    machines.nodes[0].wait_until("has begun the deletion", |node| node.log().contains(MISSED_STOP_WARNING));
-    machines.nodes.iter_mut().for_each(|node| wait_for_live_members(node, 3));
-    machines.stop(0..3);
-    machines.start_again(0..3, &FORGET_SOON);
-    machines.nodes.iter_mut().for_each(|node| node.wait_settled(3));
-    assert_eq!(count_keys_with_value(&machines.nodes[1], 0..1_000, "old"), 0);
+    assert_first_machine_merges_and_brings_no_deleted_key(&mut machines);
 }
 
 #[test]

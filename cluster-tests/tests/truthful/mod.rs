@@ -8,7 +8,10 @@ use rondache_protocol::{
     resp::value::Value,
     slot::{WholeDatabases, slot_of},
 };
-use rondache_test_kit::process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree};
+use rondache_test_kit::{
+    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
+    wire::Wire,
+};
 
 const CLUSTER_SECRET_ARGS: [&str; 2] = ["--cluster-secret", "a secret of these nodes, long enough for them"];
 
@@ -216,19 +219,33 @@ fn node_that_was_frozen_keeps_only_the_whole_database_of_a_slot() {
 }
 
 #[test]
-fn user_stays_deleted_when_a_node_returns_after_many_more_deletions() {
+fn user_and_library_stay_deleted_when_a_node_returns_after_many_more_deletions() {
     let mut cluster = ClusterProcess::start(2, &CLUSTER_SECRET_ARGS);
     let mut wire = cluster.nodes[0].connect_raw();
+    let load = |wire: &mut Wire, name: &str| {
+        let code = format!("#!lua name={name}\nredis.register_function('{name}', function() return 7 end)");
+        assert_eq!(wire.query(&["FUNCTION", "LOAD", &code]).expect("a reply").as_error(), None);
+    };
+    load(&mut wire, "app");
     wire.assert_reply("ACL SETUSER app on >word +@all", "+OK|");
     cluster.nodes[1].wait_until("has the user", |node| node.connect_raw().query_text("AUTH app word") == "OK");
     cluster.nodes[1].terminate();
     cluster.nodes[1].wait();
     cluster.wait_settled(1);
-    wire.assert_reply("ACL DELUSER app", ":1|");
-    (0..1_100).for_each(|user| wire.assert_reply(&format!("ACL SETUSER u{user}|ACL DELUSER u{user}"), "+OK|:1|"));
+    wire.assert_reply("ACL DELUSER app|FUNCTION DELETE app", ":1|+OK|");
+    for name in (0..1_100).map(|number| format!("n{number}")) {
+        load(&mut wire, &name);
+        wire.assert_reply(&format!("ACL SETUSER {name}|ACL DELUSER {name}|FUNCTION DELETE {name}"), "+OK|:1|+OK|");
+    }
+    let file = cluster.nodes[0].cluster_file().with_extension("catalog");
+    let is_compacted = |_: &NodeProcess| std::fs::read_to_string(&file).is_ok_and(|text| !text.contains("\"n1\""));
+    cluster.nodes[0].wait_until("has dropped the first tombstones", is_compacted);
     cluster.restart(1);
     cluster.wait_settled(2);
-    assert!(cluster.nodes.iter().all(|node| node.connect_raw().query_text("AUTH app word").starts_with("WRONGPASS")));
+    for mut wire in cluster.nodes.iter().map(NodeProcess::connect_raw) {
+        assert!(wire.query_text("AUTH app word").starts_with("WRONGPASS"));
+        assert!(wire.query_text("FCALL app 0").contains("not found"));
+    }
 }
 
 #[test]

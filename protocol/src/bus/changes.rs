@@ -104,6 +104,8 @@ pub struct ChangeList {
     pub at: SlotPosition,
     /// The list is complete for all effects after this sequence number.
     pub complete_from: u64,
+    /// How many of the last writes no client has had acknowledged, and never will.
+    pub unconfirmed: u64,
     /// The changes, oldest first.
     pub changes: Vec<Change>,
 }
@@ -115,7 +117,13 @@ impl ChangeList {
     #[must_use]
     pub fn without_data(&self) -> Self {
         let changes = self.changes.iter().copied().filter(|change| change.kind.outdates_earlier_value()).collect();
-        Self { history: self.history.clone(), at: self.at, complete_from: u64::MAX, changes }
+        Self {
+            history: self.history.clone(),
+            at: self.at,
+            complete_from: u64::MAX,
+            unconfirmed: self.unconfirmed,
+            changes,
+        }
     }
 
     /// Whether the list was made by [`Self::without_data`].
@@ -137,6 +145,16 @@ impl ChangeList {
     pub fn changes_missing_from<'a>(&'a self, other: &Self) -> impl Iterator<Item = &'a Change> + use<'a> {
         let fork = self.fork_seq(other);
         self.changes.iter().filter(move |change| fork.is_none_or(|fork| change.seq > fork))
+    }
+
+    /// About how many writes of clients `other` does not have. The list has one entry for many writes of a key, so the
+    /// effects are counted, without those of expiry and eviction.
+    #[must_use]
+    pub fn writes_missing_from(&self, other: &Self) -> u64 {
+        let lapses = self.changes_missing_from(other).filter(|change| change.kind == Kind::Lapse).count() as u64;
+        let listed = self.changes_missing_from(other).count() as u64 - lapses;
+        let effects = self.fork_seq(other).map_or(0, |fork| self.at.seq.saturating_sub(fork.saturating_add(lapses)));
+        if listed == 0 { 0 } else { effects.max(listed) }
     }
 
     /// The databases and hashes of all keys in which the two nodes may differ. `None` if a list does not reach back to
@@ -226,7 +244,7 @@ mod tests {
         starts.iter().for_each(|&(epoch, seq)| history.begin_epoch(SlotPosition { epoch, seq }));
         let at = SlotPosition { epoch: history.0[0].epoch, seq };
         let changes = changes.iter().map(|&(hash, seq, age_ms, kind)| Change { hash, seq, age_ms, db: 0, kind });
-        ChangeList { history, at, complete_from: 0, changes: changes.collect() }
+        ChangeList { history, at, changes: changes.collect(), ..ChangeList::default() }
     }
 
     #[test]

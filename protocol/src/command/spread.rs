@@ -52,8 +52,6 @@ pub enum Merge {
     Flushed,
     /// The smallest number of replicas that have the connection's writes (WAIT). A part that failed counts as zero.
     Replicas,
-    /// The entry node's report, with the key counts of all nodes that replied (INFO).
-    Keyspace,
     /// Each key's access rates are added up over the nodes, and the hottest keys are returned (HOTKEYS GET).
     HotKeys,
 }

@@ -120,7 +120,9 @@ pub fn member(id: u128) -> MemberInfo {
         dir_id: None,
         zone: String::new(),
         is_leaving: false,
-        protocol: (2, 2),
+        is_slow: false,
+        lagging: Default::default(),
+        protocol: (3, 3),
         release: [0; 3],
     }
 }

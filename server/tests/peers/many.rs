@@ -9,7 +9,7 @@ use rondache_peers::routing::Route;
 use rondache_protocol::slot::slot_of;
 use rondache_test_kit::wire::Wire;
 
-use super::support::Cluster;
+use super::{formed::FormedCluster, support::Cluster};
 
 #[test]
 fn strings_of_several_slots_are_written_and_read_in_one_command() {
@@ -134,11 +134,15 @@ fn cursor_from_before_the_cluster_restarts_the_scan() {
 
 #[test]
 fn info_counts_the_same_keys_as_dbsize() {
-    let cluster = Cluster::start(3);
-    let keys: Vec<String> = (0..3).map(|owner| cluster.key_owned_by(owner, 0)).collect();
+    let cluster = FormedCluster::start(3, |settings| settings.cluster.replicas = 0);
     let mut client = cluster.connect(0);
-    keys.iter().for_each(|key| client.assert_reply(&format!("SET {key} v EX 100"), "+OK\r\n"));
+    for owner in 0..3 {
+        let key =
+            (0..).map(|key: u32| key.to_string()).find(|key| cluster.owner(slot_of(key.as_bytes())) == Some(owner));
+        client.assert_reply(&format!("SET {} v EX 100", key.unwrap()), "+OK\r\n");
+    }
     for at in 0..3 {
+        cluster.wait_until("all have reported", |cluster| cluster.connect(at).query_text("INFO").contains("keys=3"));
         let mut client = cluster.connect(at);
         client.assert_reply("DBSIZE", ":3\r\n");
         client.assert_reply(
@@ -153,7 +157,7 @@ fn info_counts_the_same_keys_as_dbsize() {
             "{lines:?}"
         );
         assert_eq!(lines.iter().filter(|line| line.starts_with("used_memory:")).count(), 2, "{lines:?}");
-        let mut redirected = Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
+        let mut redirected = cluster.connect_to_redirect_port(at);
         redirected.assert_reply("DBSIZE", ":1\r\n");
         redirected.assert_reply(
             "INFO keyspace",

@@ -7,6 +7,7 @@
 //! | `scenarios` | the faults of a run |
 //! | `node` | the parts of one node, put together |
 //! | `partition` | a cluster that is cut in two, and which replies its minority may send |
+//! | `routine` | restarts in turn, replaced machines, thin links, slow nodes, changed configurations |
 //! | `shield` | an application under a rule of the shield, while owners change |
 //! | `wires` | connections: they deliver in order, or break |
 //! | `world` | the hosts, the order of events, and the invariants |
@@ -27,6 +28,7 @@
 mod clients;
 mod node;
 mod partition;
+mod routine;
 mod scenarios;
 mod shield;
 mod wires;
@@ -172,6 +174,41 @@ fn planned_stops_lose_no_write_and_crashes_revive_no_key() {
 #[test]
 fn largest_number_of_replicas_is_reached_again_after_each_fault() {
     run_all(Scenario::FullRows, &[Checked(Linearizable)]);
+}
+
+#[test]
+fn restarts_in_turn_lose_no_write() {
+    run_all(Scenario::InTurn, &[Checked(Linearizable)]);
+}
+
+#[test]
+fn new_node_with_a_late_network_founds_no_cluster() {
+    run_all(Scenario::LateNetwork, &[Checked(Linearizable)]);
+}
+
+#[test]
+fn machines_can_be_replaced_without_end() {
+    run_all(Scenario::Autoscaling, &[Failover, Checked(Linearizable)]);
+}
+
+#[test]
+fn thin_links_cost_a_second_of_writes_at_most() {
+    run_all(Scenario::ThinLinks, &[Failover, Checked(OldKeysStay)]);
+}
+
+#[test]
+fn slow_node_loses_its_slots_unless_all_are_slow() {
+    run_all(Scenario::Slow, &[Failover, Checked(Linearizable)]);
+}
+
+#[test]
+fn side_with_more_effects_keeps_a_whole_database() {
+    run_all(Scenario::Rivals, &[TwoOwners]);
+}
+
+#[test]
+fn cluster_follows_the_configuration_of_nodes_without_files() {
+    run_all(Scenario::Reconfiguration, &[Checked(Linearizable)]);
 }
 
 #[test]

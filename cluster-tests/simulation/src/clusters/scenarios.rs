@@ -7,6 +7,7 @@ use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 
 use super::{
     partition::cut_in_two,
+    routine,
     world::{CoveragePoint, Options, Workload, World},
 };
 
@@ -60,6 +61,20 @@ pub(super) enum Scenario {
     /// As `Calm`, with the largest `replicas` that the settings accept, and with more nodes than fit into a row of the
     /// slot table.
     FullRows,
+    /// Each node is restarted as soon as the one before has started.
+    InTurn,
+    /// A node is replaced by one without files, which cannot reach the others at first.
+    LateNetwork,
+    /// Machines vanish, and others with new addresses take their places.
+    Autoscaling,
+    /// A node's replicas fall behind, and the node dies.
+    ThinLinks,
+    /// One node, or all, run for only a small part of the time.
+    Slow,
+    /// Both sides of a partition write to a whole database.
+    Rivals,
+    /// Nodes without files are restarted with another configuration.
+    Reconfiguration,
 }
 
 /// How long a cluster may take to recover.
@@ -71,6 +86,8 @@ impl Scenario {
     pub(super) fn options(self, random: &mut fastrand::Rng) -> Options {
         let write_acks = usize::from(match self {
             Self::Several | Self::Replicas | Self::Dwindling | Self::Upgrade => true,
+            Self::Rivals => false,
+            Self::ThinLinks => random.u8(..4) == 0,
             // Mostly use `write-acks 0` in these scenarios, because otherwise an isolated node could not write.
             Self::Rough | Self::Split | Self::Returning | Self::Flapping | Self::Restart | Self::Shattered => {
                 random.u8(..3) == 0
@@ -87,29 +104,21 @@ impl Scenario {
                 let asks = if random.bool() { Workload::Several } else { Workload::One };
                 Options { write_acks, asks, policy: PartitionPolicy::Majority, ..options }
             }
-            Self::Rough | Self::Returning if random.u8(..3) == 0 => {
+            Self::Rough | Self::Returning | Self::LateNetwork | Self::Autoscaling if random.u8(..3) == 0 => {
                 Options { policy: PartitionPolicy::Majority, ..options }
             }
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
-            Self::Blackout | Self::FalseStart | Self::Restart => Options { has_dir: true, ..options },
+            Self::Blackout | Self::FalseStart | Self::Restart | Self::InTurn => Options { has_dir: true, ..options },
+            Self::Rivals => Options { is_whole: true, ..options },
+            Self::Reconfiguration => Options { configures_extras: random.bool(), ..options },
             Self::FullRows => Options { replicas: REPLICAS_MAX, ..options },
             Self::Several => Options { asks: Workload::Several, ..options },
             Self::Replicas => {
                 let read_from = if random.bool() { ReadFrom::Replica } else { ReadFrom::Nearest };
                 Options { read_from, ..options }
             }
-            Self::Calm
-            | Self::Rough
-            | Self::Isolation
-            | Self::Faltering
-            | Self::Dwindling
-            | Self::SingleLinkCut
-            | Self::Returning
-            | Self::Flapping
-            | Self::Upgrade
-            | Self::Shattered
-            | Self::LostClaim => options,
+            _ => options,
         }
     }
 
@@ -117,6 +126,9 @@ impl Scenario {
         let nodes = world.random.usize(match self {
             Self::Split | Self::Returning | Self::Flapping | Self::Restart => 2..6,
             Self::FullRows => 9..11,
+            Self::InTurn | Self::ThinLinks => 2..5,
+            Self::Autoscaling | Self::Reconfiguration => 3..4,
+            Self::Rivals => 2..3,
             _ => 3..6,
         });
         world.set_clients_running(false);
@@ -155,6 +167,14 @@ impl Scenario {
                 Self::Returning => play_return_then_crash(world),
                 Self::Shattered => play_stepwise_heal_with_crash(world),
                 Self::Flapping => play_repeated_isolation(world),
+                Self::InTurn => routine::restart_in_turn(world),
+                Self::LateNetwork => routine::replace_with_late_network(world),
+                Self::Autoscaling => routine::replace_machine(world),
+                Self::ThinLinks => routine::thin_out_links(world),
+                Self::Slow if world.random.u8(..4) == 0 => routine::slow_down_all_nodes(world),
+                Self::Slow => routine::slow_down_one_node(world),
+                Self::Rivals => routine::push_on_both_sides(world),
+                Self::Reconfiguration => routine::change_configuration(world),
             }
             world.end_round();
             world.history.cut_off.clear();
@@ -169,7 +189,7 @@ impl Scenario {
 }
 
 /// Ends all network faults, restarts the dead nodes, and waits until the cluster has settled.
-fn recover(world: &mut World) {
+pub(super) fn recover(world: &mut World) {
     world.heal();
     world.restart_all();
     world.settle(SETTLE_TIMEOUT_MS);
@@ -183,8 +203,7 @@ fn play_single_fault(world: &mut World) {
         3 => drop(world.try_add_node()),
         4 => {
             if world.kill_if_quorum_remains(host) {
-                let ms = world.random.u64(100..4_000);
-                world.run(ms);
+                world.run_for_random(100..4_000);
                 world.restart_all();
             }
         }
@@ -197,8 +216,7 @@ fn play_single_fault(world: &mut World) {
             world.degrade_links(5, 20);
             for _ in 0..world.random.usize(1..6) {
                 world.break_random_wire();
-                let ms = world.random.u64(0..400);
-                world.run(ms);
+                world.run_for_random(0..400);
             }
         }
         _ => {
@@ -208,8 +226,7 @@ fn play_single_fault(world: &mut World) {
             world.set_clock_skew(host, skew_ms);
         }
     }
-    let ms = world.random.u64(200..2_000);
-    world.run(ms);
+    world.run_for_random(200..2_000);
     world.settle(SETTLE_TIMEOUT_MS);
     world.heal();
 }
@@ -219,7 +236,7 @@ fn play_overlapping_faults(world: &mut World) {
     world.history.cut_off.extend(0..u8::MAX.into());
     for _ in 0..world.random.usize(1..7) {
         let host = world.random_active_host();
-        match world.random.u8(..11) {
+        match world.random.u8(..13) {
             0 | 1 => drop(world.kill_if_quorum_remains(host)),
             2 => world.restart_all(),
             3 => drop(world.try_add_node()),
@@ -237,11 +254,12 @@ fn play_overlapping_faults(world: &mut World) {
                 let skew_ms = world.random.i64(-HOUR_MS..HOUR_MS);
                 world.set_clock_skew(host, skew_ms);
             }
+            10 => world.thin_out_streams_of(host),
+            11 => world.slow_down([host]),
             _ => world.heal(),
         }
         world.break_random_wire();
-        let ms = world.random.u64(50..3_000);
-        world.run(ms);
+        world.run_for_random(50..3_000);
     }
     recover(world);
 }
@@ -295,8 +313,7 @@ fn play_stepwise_heal_with_crash(world: &mut World) {
     world.random.shuffle(&mut hosts);
     for &host in &hosts[..2] {
         world.cut_off(&BTreeSet::from([host]), false);
-        let ms = world.random.u64(..5_000);
-        world.run(ms);
+        world.run_for_random(0..5_000);
     }
     // Heal in part: the two isolated nodes reach only each other, or one of them rejoins the rest, or both do.
     let side = BTreeSet::from_iter(hosts[..2].iter().copied().filter(|_| world.random.u8(..4) > 0));
@@ -331,8 +348,7 @@ fn play_return_then_crash(world: &mut World) {
     world.run(ms);
     let is_killed = |other: &usize| if kills_others { !away.contains(other) } else { *other == any };
     (0..world.hosts.len()).filter(is_killed).for_each(|other| world.kill(other));
-    let ms = world.random.u64(..4_000);
-    world.run(ms);
+    world.run_for_random(0..4_000);
     recover(world);
 }
 
@@ -347,11 +363,9 @@ fn play_node_isolation(world: &mut World) {
     let side = BTreeSet::from([host]);
     world.cut_off(&side, false);
     // The cut may be shorter or longer than a failover takes.
-    let ms = world.random.u64(500..12_000);
-    world.run(ms);
+    world.run_for_random(500..12_000);
     world.heal();
-    let ms = world.random.u64(0..3_000);
-    world.run(ms);
+    world.run_for_random(0..3_000);
     world.settle(SETTLE_TIMEOUT_MS);
     world.hosts_without_clients.clear();
 }
@@ -360,8 +374,7 @@ fn play_brief_recovery_then_failure(world: &mut World) {
     if !world.can_lose_one_node() {
         return;
     }
-    let ms = world.random.u64(500..2_000);
-    world.run(ms);
+    world.run_for_random(500..2_000);
     world.set_clients_running(false);
     world.settle(SETTLE_TIMEOUT_MS);
     let host = world.random_active_host();
@@ -375,8 +388,7 @@ fn play_brief_recovery_then_failure(world: &mut World) {
         }
         world.run(ms);
         world.heal();
-        let ms = world.random.u64(100..500);
-        world.run(ms);
+        world.run_for_random(100..500);
     }
     if is_killed {
         world.kill_if_quorum_remains(host);
@@ -394,8 +406,7 @@ fn play_permanent_node_loss(world: &mut World) {
     match world.active_hosts().len() {
         1 => return,
         _ if world.random.u8(..3) == 0 && world.try_add_node() => {
-            let ms = world.random.u64(10..1_000);
-            world.run(ms);
+            world.run_for_random(10..1_000);
             world.kill(world.hosts.len() - 1);
         }
         _ => world.kill(host),
@@ -409,8 +420,7 @@ fn play_single_link_cut(world: &mut World) {
     world.cut_link(left, right);
     world.run(REPLICATED_AFTER_MS);
     world.check_replica_counts();
-    let ms = world.random.u64(0..8_000);
-    world.run(ms);
+    world.run_for_random(0..8_000);
     world.heal();
     world.settle(SETTLE_TIMEOUT_MS);
 }
@@ -460,8 +470,7 @@ fn play_cluster_restart(world: &mut World) {
         }
         world.hosts[0].disk.set_full(world.random.u8(..6) == 0);
         for_each_host_in_random_order(world, World::restart);
-        let ms = world.random.u64(..5_000);
-        world.run(ms);
+        world.run_for_random(0..5_000);
     }
     world.settle(SETTLE_TIMEOUT_MS);
 }
@@ -473,8 +482,7 @@ fn play_restart_while_isolated(world: &mut World) {
     world.cut_off(&BTreeSet::from([host]), false);
     world.kill(host);
     world.restart(host);
-    let ms = world.random.u64(500..10_000);
-    world.run(ms);
+    world.run_for_random(500..10_000);
     world.heal();
     world.settle(SETTLE_TIMEOUT_MS);
     world.hosts_without_clients.clear();

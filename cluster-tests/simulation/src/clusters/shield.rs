@@ -12,7 +12,7 @@ use super::{
 };
 
 /// The scenario id of these runs.
-const SCENARIO_ID: u64 = 20;
+const SCENARIO_ID: u64 = 99;
 /// The longest time by which a handoff, a crash or a partition may delay a request. In addition, a read may wait
 /// for another client's load twice: at the old owner and at the new one.
 const HANDOFF_DELAY_MS_MAX: u64 = 250;

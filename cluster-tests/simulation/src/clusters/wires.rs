@@ -39,6 +39,7 @@ pub(super) struct Wire {
     /// The node that passes the bytes on, if the two ends cannot reach each other.
     pub(super) via: Option<Endpoint>,
     pub(super) is_open: bool,
+    used_for: WirePurpose,
     /// For each sender: when its last bytes arrive.
     last_ms: [u64; 2],
     /// For each sender: bytes that are delivered after the end of a cut.
@@ -57,15 +58,24 @@ pub(super) type DelayedBytes = (u64, usize, Vec<u8>);
 pub(super) struct Wires {
     wires: BTreeMap<u64, Wire>,
     dialled: u64,
+    /// The hosts whose replication streams are thin, each with the capacity of one stream.
+    pub(super) stream_bytes_per_s: BTreeMap<usize, u64>,
 }
 
 impl Wires {
-    pub(super) fn dial(&mut self, random: &mut fastrand::Rng, ends: [Endpoint; 2], via: Option<Endpoint>) -> u64 {
+    pub(super) fn dial(
+        &mut self,
+        random: &mut fastrand::Rng,
+        ends: [Endpoint; 2],
+        via: Option<Endpoint>,
+        used_for: WirePurpose,
+    ) -> u64 {
         self.dialled += 1;
         let wire = Wire {
             ends,
             via,
             is_open: false,
+            used_for,
             last_ms: [0; 2],
             held: Default::default(),
             held_since_ms: None,
@@ -90,6 +100,12 @@ impl Wires {
     /// The id of a random open connection.
     pub(super) fn random_open(&self, random: &mut fastrand::Rng) -> Option<u64> {
         random.choice(self.wires.iter().filter(|(_, wire)| wire.is_open).map(|(id, _)| *id).collect::<Vec<_>>())
+    }
+
+    /// The ids of the replication streams from some hosts.
+    pub(super) fn streams_from(&self, is_meant: impl Fn(usize) -> bool) -> Vec<u64> {
+        let is_of = |wire: &Wire| wire.used_for != WirePurpose::Forward && is_meant(wire.ends[0].0);
+        self.wires.iter().filter(|(_, wire)| is_of(wire)).map(|(id, _)| *id).collect()
     }
 
     /// The ids of a node's connections, including those that it relays.
@@ -138,7 +154,7 @@ impl Wire {
         &mut self,
         side: usize,
         bytes: &mut Vec<u8>,
-        network: &Network,
+        (network, stream_bytes_per_s): (&Network, Option<u64>),
         random: &mut fastrand::Rng,
         now_ms: u64,
     ) -> Option<u64> {
@@ -150,7 +166,9 @@ impl Wire {
             return None;
         }
         let at_ms = now_ms + network.delay_ms(random, hosts);
-        self.last_ms[side] = self.last_ms[side].max(at_ms);
+        let bytes_per_s = stream_bytes_per_s.filter(|_| side == 0 && self.used_for != WirePurpose::Forward);
+        let sending_ms = bytes_per_s.map_or(0, |bytes_per_s| bytes.len() as u64 * 1_000 / bytes_per_s);
+        self.last_ms[side] = self.last_ms[side].max(at_ms) + sending_ms;
         Some(self.last_ms[side])
     }
 }

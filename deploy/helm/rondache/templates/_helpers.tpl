@@ -64,13 +64,12 @@ sentinel: 26379
 {{- define "rondache.config" -}}
 {{- $own := dict "cluster-name" (printf "%s.%s" (include "rondache.name" .) .Release.Namespace) -}}
 {{- $_ := set $own "join" (printf "%s-nodes" (include "rondache.name" .)) -}}
+{{- $fewest := ternary .Values.autoscaling.minNodes (.Values.nodes | default 3) .Values.autoscaling.enabled -}}
+{{- $_ := set $own "expect-nodes" (min 2 $fewest) -}}
 {{- $_ := set $own "cluster-secret-file" "/secrets/cluster-secret" -}}
 {{- $_ := set $own "unixsocket" "/run/rondache/socket" -}}
 {{- if or .Values.auth.users .Values.auth.usersSecret -}}
   {{- $_ := set $own "aclfile" "/secrets/users.acl" -}}
-{{- else -}}
-  {{- /* An empty list ends the users that the values had before. */ -}}
-  {{- $_ := set $own "user" list -}}
 {{- end -}}
 {{- if .Values.tls.secret -}}
   {{- $own = merge $own (dict "tls-port" 6380 "tls-cert-file" "/tls/tls.crt" "tls-key-file" "/tls/tls.key") -}}

@@ -45,7 +45,7 @@ use super::{
 pub const MAGIC: [u8; 8] = *b"RONDACHE";
 
 /// The oldest and the newest cluster version that this build supports. CONTRIBUTING.md says when they change.
-pub const VERSIONS: (u16, u16) = (2, 2);
+pub const VERSIONS: (u16, u16) = (3, 3);
 
 /// The longest payload of a handshake frame.
 pub const HELLO_LEN_MAX: usize = 10 * 1024;

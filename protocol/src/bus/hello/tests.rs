@@ -14,7 +14,7 @@ fn local_node(id: u128, cluster: Option<u128>, secret: &str) -> LocalCredentials
     LocalCredentials {
         identity: Identity { generation: 1000, id: NodeId(id) },
         cluster: cluster.map(ClusterId),
-        versions: (2, 2),
+        versions: VERSIONS,
         key: ClusterKey::new("shop", secret),
     }
 }
@@ -65,24 +65,24 @@ fn members_exchange_identity_and_purpose() {
     assert_eq!((at_dialer.purpose, at_accepter.purpose), (purpose, purpose));
 }
 
-/// The dialer's side is hard-coded as in release 0.2. It must not change while this program speaks version 2.
+/// The dialer's side is hard-coded as in release 0.3. It must not change while this program speaks version 3.
 #[test]
-fn dialer_of_version_2_is_understood() {
+fn dialer_of_version_3_is_understood() {
     let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "s")).unwrap();
     let (opening, ephemeral) = parse_frame(&greeting).payload.split_at(12);
     assert_eq!((parse_frame(&greeting).kind, &opening[..8]), (1, &b"RONDACHE"[..]));
-    assert_eq!(opening[8..], [2, 0, 2, 0]);
+    assert_eq!(opening[8..], [3, 0, 3, 0]);
 
     let key = blake3::derive_key("rondache v1 bus handshake", b"\x04\0\0\0\0\0\0\0shops");
     let builder = Builder::new("Noise_NNpsk2_25519_AESGCM_SHA256".parse().unwrap());
     let mut noise = builder.psk(2, &key).unwrap().prologue(opening).unwrap().build_responder().unwrap();
     let (mut plain, mut sealed) = (vec![0; RECORD_LEN_MAX], vec![0; RECORD_LEN_MAX]);
     noise.read_message(ephemeral, &mut plain).unwrap();
-    let len = noise.write_message(&[2, 2, 1, 9, 7, 3, 0], &mut sealed).unwrap();
+    let len = noise.write_message(&[3, 2, 1, 9, 7, 3, 0], &mut sealed).unwrap();
     let (peer, answer, records) =
         accepter.on_frame(parse_frame(&encode_handshake_frame(2, &sealed[..len]))).unwrap().admit().unwrap();
     let identity = Identity { generation: 7, id: NodeId(3) };
-    assert_eq!(peer, Peer { identity, cluster: Some(ClusterId(9)), version: 2, purpose: Purpose::Forward });
+    assert_eq!(peer, Peer { identity, cluster: Some(ClusterId(9)), version: 3, purpose: Purpose::Forward });
 
     let mut noise = noise.into_transport_mode().unwrap();
     noise.read_message(parse_frame(&answer).payload, &mut plain).unwrap();
@@ -136,9 +136,9 @@ fn highest_common_version_is_chosen() {
 }
 
 #[test]
-fn node_that_speaks_only_version_1_is_refused_as_too_old() {
+fn node_that_speaks_only_earlier_versions_is_refused_as_too_old() {
     let speaking = |id, versions| LocalCredentials { versions, ..local_node(id, Some(9), "s") };
-    for (dialer, accepter) in [((1, 1), VERSIONS), (VERSIONS, (1, 1))] {
+    for (dialer, accepter) in [((1, 2), VERSIONS), (VERSIONS, (1, 2))] {
         let refusal = expect_refusal(speaking(1, dialer), speaking(2, accepter), Purpose::Ask);
         assert_eq!(refusal, Refusal::NoCommonVersion { dialer, accepter });
         assert!(refusal.to_string().contains("is too old"), "{refusal}");

@@ -63,7 +63,6 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::LOADING, F::STALE, F::IDEMPOTENT, F::WHOLE_KEYSPACE])
         .acl(&[C::DANGEROUS])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .spread(Spread::AllNodes(Merge::Keyspace))
         .docs("Reports on the server, in sections.", "O(1)"),
     command("lastsave", 1, "1.0.0")
         .flags(&[F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])

@@ -157,6 +157,8 @@ async fn serve_readyz(State(node): State<Arc<Node>>) -> (StatusCode, &'static st
         (StatusCode::OK, "ready\n")
     } else if node.progress.stall_duration().is_some() {
         (StatusCode::SERVICE_UNAVAILABLE, "stalled: a worker makes no progress\n")
+    } else if node.is_withdrawn() {
+        (StatusCode::SERVICE_UNAVAILABLE, "withdrawn: much slower than the other members\n")
     } else if node.cluster.control.is_leaving() || node.shutdown.is_cancelled() {
         node.cluster.control.count_readyz_refusal();
         (StatusCode::SERVICE_UNAVAILABLE, "leaving\n")

@@ -70,6 +70,13 @@ pub struct MemberInfo {
     pub zone: String,
     /// Whether the member is leaving: it hands off its slots and gets no new ones.
     pub is_leaving: bool,
+    /// Whether the member's process keeps being held up, as by a starved or swapping machine.
+    #[serde(default)]
+    pub is_slow: bool,
+    /// The members whose replicas lag, so that this member's writes may go on without them. Gossip carries that past
+    /// the rows that drop those replicas, which take long on a thin link.
+    #[serde(default)]
+    pub lagging: NodeFilter,
     /// The oldest and the newest cluster version that the member speaks.
     pub protocol: (u16, u16),
     /// The release that the member runs, such as 0.2.0.
@@ -108,6 +115,22 @@ impl MemberInfo {
     pub fn replaces(&self, other: &Self) -> bool {
         self.identity.generation > other.identity.generation
             && self.replacement_keys().any(|mine| other.replacement_keys().any(|its| its == mine))
+    }
+}
+
+/// A set of nodes that fits into a datagram: a Bloom filter, which may also contain a node that was not added.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeFilter(u64);
+
+impl NodeFilter {
+    /// Returns the set with one more node. Ids are random, so their bytes serve as hashes.
+    #[must_use]
+    pub fn with(self, id: NodeId) -> Self {
+        Self(id.0.to_le_bytes()[..4].iter().fold(self.0, |bits, byte| bits | 1 << (byte % 64)))
+    }
+
+    pub(crate) fn contains(self, id: NodeId) -> bool {
+        self.with(id) == self
     }
 }
 
@@ -247,6 +270,19 @@ impl View {
     #[must_use]
     pub fn has_quorum(&self) -> bool {
         self.live().count() * 2 > self.quorum_population()
+    }
+
+    /// Whether the whole cluster stops: all live members are leaving. Without a quorum, unreachable members may still be
+    /// serving, so the live ones only leave.
+    #[must_use]
+    pub fn has_begun_to_stop(&self) -> bool {
+        self.live().all(|member| member.info.is_leaving) && !self.is_cut_off()
+    }
+
+    /// Whether there is no quorum, and unreachable members may still be serving.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        !self.has_quorum() && self.standings().any(|(_, standing)| standing == Standing::Missing)
     }
 }
 

@@ -8,7 +8,8 @@
 //! Two nodes whose views differ may both claim a slot. That is an ordinary dispute, which their change lists settle.
 //!
 //! All slots wait for the missing members: any of these may know of later writes. A node records in a file that it is
-//! about to serve, so even after a crash its offer shows that older snapshots are outdated.
+//! about to serve, so even after a crash its offer shows that older snapshots are outdated. Once the slots are loaded,
+//! their keys stay as of the stop: a member that comes later is empty, whatever it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,12 +124,6 @@ pub enum RestartMessage {
     Parked(Vec<(u16, SlotPosition)>),
     /// The sender sees slots without a row, and reports its last run and its snapshot.
     Offer(Box<Offer>),
-    /// The sender knows an owner for every slot. It still reports its last run, which may show that snapshots are
-    /// outdated.
-    Opened(Box<Offer>),
-    /// The snapshots that the cluster has loaded were outdated. The receiver must delete its strings and hashes, except
-    /// those in whole databases.
-    Outdated,
 }
 
 /// The snapshots from which a restarting cluster may load its keys, among those that the live members have reported.

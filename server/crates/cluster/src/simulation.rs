@@ -40,6 +40,8 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
         dir_id: None,
         zone: "zone-a".to_owned(),
         is_leaving: false,
+        is_slow: false,
+        lagging: Default::default(),
         protocol: rondache_protocol::bus::hello::VERSIONS,
         release: [0; 3],
     }

@@ -148,6 +148,6 @@ pub trait Storage {
     /// orders for the slot are still queued.
     fn change_list(&self, slot: u16, len_max: usize) -> Option<ChangeList>;
 
-    /// Members that have acknowledged nothing for some seconds.
+    /// Members that have lately acknowledged nothing for some seconds, or have held writes up for that long.
     fn unreachable_members(&self) -> Vec<Identity>;
 }

@@ -2,11 +2,11 @@
 //! user, shield rule, library and loaded script. One more entry lists the members that have missed a stop.
 //!
 //! - Of two changes of an item the later one wins, by a hybrid logical clock (Kulkarni et al., OPODIS 2014). A deletion
-//!   leaves a tombstone. For users and rules a *mark* keeps the version of the newest tombstone that was dropped: an
-//!   older item that the catalog lacks was deleted.
+//!   leaves a tombstone. Many old tombstones of one kind are replaced by a *range tombstone*, as in RocksDB: it deletes
+//!   all older items of that kind, except those that it lists. So no node can bring a deleted item back.
 //! - A node's configuration fills the catalog when that node starts a cluster. Later, a configured value takes effect
-//!   only if all members have it, and it differs from the previously configured value. An item that was removed from a
-//!   configuration returns to its default when no member names it any more.
+//!   only if all members have it, and it differs from the previously configured value. An item that no command has set
+//!   has its default while no member's configuration names it.
 //!
 //! This module has no I/O. The caller sends the changes, and applies them.
 
@@ -30,16 +30,15 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 const ENTRIES_MAX: usize = 2 * (USERS_MAX + 64 * 1024);
 /// The maximum length of a value, and the approximate maximum length of a message.
 const VALUE_LEN_MAX: usize = 4 * 1024 * 1024;
-/// The number of tombstones that are kept of each kind. A node that has missed more deletions than this can resurrect
-/// deleted scripts and libraries.
+/// With more tombstones of one kind than this, the old ones are replaced by a range tombstone.
 const TOMBSTONES_MAX: usize = 1024;
+/// A tombstone is old after this time. Every item that was created before it has reached all connected members by then.
+const TOMBSTONE_AGE_MS_MIN: u64 = 5_000;
+/// The kinds of items that can be deleted.
+const DELETABLE_KINDS: [Kind; 4] = [Kind::User, Kind::Rule, Kind::Library, Kind::Script];
 
 /// The setting with the shield rules. Each rule is a separate catalog item.
 pub const SHIELD_RULES: &str = "shield-rules";
-
-/// The settings that list shield rules or users. The catalog also tracks which names each list contains, so that a rule
-/// or user is deleted once all members have removed it from their configuration.
-const LIST_PARAMETERS: [(Kind, &[&str]); 2] = [(Kind::Rule, &[SHIELD_RULES]), (Kind::User, &["user", "aclfile"])];
 
 /// The kinds of items. Libraries and scripts are *code*. A separate task applies them, because they must be compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -51,7 +50,7 @@ pub enum Kind {
     /// The options of the shield's rule for a prefix.
     Rule,
     /// Bookkeeping, which changes no setting. Most entries are for another item: the hash of the configured value on
-    /// which all members last agreed.
+    /// which all members last agreed, after "was" if the item has been reset since.
     Configured,
     /// The cluster version: see [`super::version`].
     Version,
@@ -121,8 +120,8 @@ pub struct Catalog {
     /// The items' values in this node's own configuration, including defaults. `configured` lists the explicit ones.
     own: BTreeMap<ItemKey, String>,
     configured: ConfiguredHashes,
-    /// Items that the node's configuration contained before the last restart or reload.
-    formerly_configured: BTreeSet<ItemKey>,
+    /// Whether the node's configuration named the default user before the last restart or reload.
+    had_password: bool,
     started_ms: u64,
     /// The cluster versions that this program speaks.
     versions: (u16, u16),
@@ -153,13 +152,7 @@ pub fn explicitly_configured_items(settings: &Settings) -> ConfiguredHashes {
     let is_named = |(item, value): &(ItemKey, String)| {
         defaults.get(item) != Some(value) || settings.cluster.configured.iter().any(|name| *name == item.1)
     };
-    let items = catalog_items_in_settings(settings);
-    let is_given = |(_, names): &(Kind, &[&str])| names.iter().any(|name| settings.cluster.configured.contains(name));
-    let lists = LIST_PARAMETERS.into_iter().filter(is_given).map(|(kind, names)| {
-        let listed: Vec<&str> = items.keys().filter(|item| item.0 == kind).map(|item| item.1.as_str()).collect();
-        ((Kind::Setting, names[0].to_owned()), listed.join(" "))
-    });
-    let values = items.clone().into_iter().filter(is_named).chain(lists);
+    let values = catalog_items_in_settings(settings).into_iter().filter(is_named);
     values.map(|(item, value)| (item, xxh3_64(value.as_bytes()))).collect()
 }
 
@@ -177,11 +170,13 @@ fn configured_hash_key((kind, name): &ItemKey) -> ItemKey {
     (Kind::Configured, format!("{kind:?} {name}"))
 }
 
-/// The key of the entry that lets nodes detect deletions whose tombstones are gone: see `apply_missed_deletions`. It
-/// holds the version of the newest discarded tombstone of `kind`. A message with this entry must contain all users and
-/// rules, because the receiver deletes every older item of that kind that the message lacks.
-fn newest_dropped_tombstone_key(kind: Kind) -> ItemKey {
-    (Kind::Configured, format!("dropped {kind:?}"))
+/// The key of a kind's range tombstone. Its value lists the [`name_hash`] of each item that it spares.
+fn range_tombstone_key(kind: Kind) -> ItemKey {
+    (Kind::Configured, format!("older {kind:?}"))
+}
+
+fn name_hash((_, name): &ItemKey) -> String {
+    format!("{:x}", xxh3_64(name.as_bytes()))
 }
 
 /// Builds the entry for a cluster version. The number also serves as its timestamp, so the highest version wins, and
@@ -196,15 +191,7 @@ pub fn cluster_version_in<'a>(mut changes: impl Iterator<Item = &'a Change>) -> 
     changes.find(|change| change.item.0 == Kind::Version)?.value.as_ref()?.parse().ok()
 }
 
-/// The key of the entry that lets an operator undo the removal of the default user's password. It holds the hash of the
-/// default user's configuration before the removal. As soon as one node has that configuration again, the password is
-/// back. The other members need not agree.
-fn removed_password_key() -> ItemKey {
-    (Kind::Configured, "removed password".to_owned())
-}
-
-/// The key of the entry that lists the members which have missed a stop of the cluster, the latest first. Each is a word
-/// `ID-GENERATION:STOP`.
+/// The key of the entry that lists the processes which have missed a stop of the cluster, as JSON.
 pub(super) fn missed_stop_key() -> ItemKey {
     (Kind::Configured, "missed stop".to_owned())
 }
@@ -224,7 +211,7 @@ impl Catalog {
             entries: BTreeMap::new(),
             own,
             configured,
-            formerly_configured: BTreeSet::new(),
+            had_password: false,
             started_ms,
             versions: settings.cluster.versions,
             saved_catalog: None,
@@ -237,7 +224,7 @@ impl Catalog {
     pub(super) fn reconfigure(&mut self, settings: &Settings, now_ms: u64) -> Vec<ItemKey> {
         let own = catalog_items_in_settings(settings);
         let has_other_password = own.get(&default_user_key()) != self.own.get(&default_user_key());
-        self.formerly_configured.extend(self.configured.drain(..).map(|(item, _)| item));
+        self.had_password |= contains_item(&self.configured, &default_user_key());
         (self.own, self.configured) = (own, explicitly_configured_items(settings));
         if has_other_password {
             self.started_ms = now_ms;
@@ -290,8 +277,7 @@ impl Catalog {
     /// apply.
     pub(super) fn on_cluster_entered(&mut self, cluster: ClusterId, is_founder: bool, now_ms: u64) -> Vec<ItemKey> {
         self.saved_catalog.take_if(|saved_catalog| saved_catalog.cluster != cluster);
-        self.formerly_configured
-            .extend(self.saved_catalog.iter().flat_map(|saved_catalog| saved_catalog.edited.clone()));
+        self.had_password |= self.saved_catalog.iter().any(|saved| saved.edited.contains(&default_user_key()));
         let Some(SavedCatalog { changes, edited, .. }) = self.saved_catalog.take_if(|_| is_founder) else {
             if !is_founder {
                 return Vec::new();
@@ -309,7 +295,7 @@ impl Catalog {
             );
         }
         self.fill_from_own_settings();
-        items.extend(edited);
+        items.extend(edited.into_iter().chain(self.apply_range_tombstones()));
         items
     }
 
@@ -347,24 +333,12 @@ impl Catalog {
         values.into_iter().map(|(item, value)| self.set(item, value, now_ms)).collect()
     }
 
-    /// Gives an item the value from this node's configuration. If the item is the list of users or shield rules,
-    /// deletes those that were removed from that list.
-    fn set_from_own_config(&mut self, item: &ItemKey, now_ms: u64) -> Vec<Change> {
+    /// Gives an item the value from this node's configuration, which may be its default.
+    fn set_from_own_config(&mut self, item: &ItemKey, now_ms: u64) -> [Change; 2] {
         let hash = self.configured.iter().find(|(named, _)| named == item).map(|(_, hash)| hash.to_string());
-        let values = match LIST_PARAMETERS.iter().find(|(_, names)| item.0 == Kind::Setting && item.1 == names[0]) {
-            Some((kind, _)) => {
-                let is_removed =
-                    |item: &&ItemKey| self.get(&configured_hash_key(item)).is_some() && !self.own.contains_key(*item);
-                let removed = self.live_items_of(*kind).filter(is_removed).filter(|_| hash.is_some());
-                removed.flat_map(|item| [(item.clone(), None), (configured_hash_key(item), None)]).collect()
-            }
-            None => vec![(item.clone(), self.configured_value(item))],
-        };
-        values
-            .into_iter()
-            .chain([(configured_hash_key(item), hash)])
+        let hash = hash.unwrap_or_else(|| format!("was {}", self.get(&configured_hash_key(item)).unwrap_or_default()));
+        [(item.clone(), self.configured_value(item)), (configured_hash_key(item), Some(hash))]
             .map(|(item, value)| self.set(item, value, now_ms))
-            .collect()
     }
 
     /// Returns an item's value in this node's configuration. Exception: if the configuration gives the default user
@@ -393,47 +367,45 @@ impl Catalog {
             .is_some_and(|hash| self.get(item).is_none_or(|value| xxh3_64(value.as_bytes()).to_string() == hash))
     }
 
-    /// The items that were removed from this node's configuration, but still have the formerly configured value in the
-    /// catalog.
-    pub fn items_removed_from_config(&self) -> impl Iterator<Item = &ItemKey> {
-        self.formerly_configured
-            .iter()
-            .filter(|item| !contains_item(&self.configured, item) && self.is_as_configured(item))
+    /// Whether a command has changed the item since a configuration last did.
+    fn is_set_by_command(&self, item: &ItemKey) -> bool {
+        let version = |item| self.entries.get(item).map(|change| change.version);
+        version(item) > version(&configured_hash_key(item))
     }
 
-    /// Resets the items that were removed from this node's configuration to their defaults, unless another member
-    /// (`others`) still configures them.
-    pub(crate) fn reset_removed_to_defaults(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
-        let removed =
-            self.items_removed_from_config().filter(|item| !others.iter().any(|theirs| contains_item(theirs, item)));
-        let mut changes = Vec::new();
-        for item in Vec::from_iter(removed.cloned()) {
+    /// Whether a change of this node's configuration has yet to take effect.
+    #[must_use]
+    pub fn has_pending_config(&self) -> bool {
+        let item = default_user_key();
+        self.unagreed_config_items().next().is_some()
+            || self.had_password && !contains_item(&self.configured, &item) && self.is_as_configured(&item)
+    }
+
+    /// Resets the items that no command has set, and that neither this node nor another member (`others`) configures.
+    /// The default user is reset only by a node from whose own configuration it was removed. Otherwise a cluster would
+    /// lose its password with the one member that has it.
+    pub(crate) fn reset_unconfigured_items(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
+        let named =
+            BTreeSet::from_iter(others.iter().copied().chain([&self.configured]).flatten().map(|(item, _)| item));
+        let items = [Kind::Setting, Kind::User, Kind::Rule].into_iter().flat_map(|kind| self.live_items_of(kind));
+        let items = items.filter(|item| !named.contains(item) && (self.had_password || **item != default_user_key()));
+        let items =
+            Vec::from_iter(items.filter(|item| self.is_as_configured(item) && !self.is_set_by_command(item)).cloned());
+        let reset = |item| {
             tracing::warn!(?item, "no member has this in its configuration any more, so its default applies");
-            if item == default_user_key() {
-                changes.push(self.set(
-                    removed_password_key(),
-                    self.get(&configured_hash_key(&item)).map(str::to_owned),
-                    now_ms,
-                ));
-            }
-            changes.extend(self.set_from_own_config(&item, now_ms));
-        }
-        changes
+            self.set_from_own_config(item, now_ms)
+        };
+        items.iter().flat_map(reset).collect()
     }
 
     /// Applies each newly configured value that all other members (`others`) have configured too, and returns the
-    /// changes. Exception: if the default user's password was removed from the configuration, one node can restore that
-    /// same password without the others.
+    /// changes. A value that was reset, because its member was away, needs no agreement.
     pub(crate) fn apply_agreed_config(&mut self, others: &[&ConfiguredHashes], now_ms: u64) -> Vec<Change> {
-        let is_undo = |(item, hash): &(ItemKey, u64)| {
-            let is_open = *item == default_user_key()
-                && self.get(item).is_some_and(|rules| split_passwords(rules).0 == ["nopass"]);
-            is_open
-                && self.get(&configured_hash_key(item)).is_none()
-                && self.get(&removed_password_key()) == Some(&hash.to_string())
+        let was_reset = |(item, hash): &(ItemKey, u64)| {
+            self.get(&configured_hash_key(item)) == Some(&format!("was {hash}")) && !self.is_set_by_command(item)
         };
         let agreed = self.unagreed_config_items().filter(|mine| {
-            self.is_initialized() && (is_undo(mine) || others.iter().all(|theirs| theirs.contains(mine)))
+            self.is_initialized() && (was_reset(mine) || others.iter().all(|theirs| theirs.contains(mine)))
         });
         let agreed: Vec<ItemKey> = agreed.map(|(item, _)| item.clone()).collect();
         agreed.iter().flat_map(|item| self.set_from_own_config(item, now_ms)).collect()
@@ -447,11 +419,8 @@ impl Catalog {
     }
 
     /// Merges the changes of another node. Returns the items that have to be applied.
-    pub(crate) fn merge(&mut self, mut changes: Vec<Change>) -> Vec<ItemKey> {
-        let was_known = self.is_initialized();
-        let mut items = Vec::from_iter(
-            LIST_PARAMETERS.iter().flat_map(|(kind, _)| self.apply_missed_deletions(*kind, &mut changes)),
-        );
+    pub(crate) fn merge(&mut self, changes: Vec<Change>) -> Vec<ItemKey> {
+        let (was_known, mut items) = (self.is_initialized(), Vec::new());
         for change in changes {
             let known = self.entries.get(&change.item);
             if known.is_none_or(|known| change.version > known.version) && self.is_within_limits(&change) {
@@ -461,6 +430,7 @@ impl Catalog {
                 self.entries.insert(change.item.clone(), change);
             }
         }
+        items.extend(self.apply_range_tombstones());
         if self.is_initialized() && !was_known {
             // Users and rules from this node's configuration are removed unless the cluster has them too.
             items.extend(self.own.keys().filter(|item| item.0 != Kind::Setting && self.get(item).is_none()).cloned());
@@ -472,28 +442,21 @@ impl Catalog {
                 .then(default_user_key)
                 .filter(|_| self.is_initialized()),
         );
-        self.limit_tombstones();
         items
     }
 
-    /// Keeps a node that was away for long from bringing deleted users or rules back. Suppose A deletes user x while B
-    /// is away, and later discards the tombstone. Now only B has x, and x is older than the newest tombstone that A has
-    /// discarded. So x counts as deleted. Removes such items from this catalog and from the peer's (`theirs`), and
-    /// returns their keys.
-    fn apply_missed_deletions(&mut self, kind: Kind, theirs: &mut Vec<Change>) -> Vec<ItemKey> {
-        let (mark, mut dropped) = (newest_dropped_tombstone_key(kind), Vec::new());
-        let mut stays = |change: &Change, is_known: bool, mark: Option<Version>| {
-            let stays = change.item.0 != kind || is_known || mark < Some(change.version);
-            dropped.extend((!stays && change.value.is_some()).then(|| change.item.clone()));
-            stays
-        };
-        let own_mark = self.entries.get(&mark).map(|mark| mark.version);
-        theirs.retain(|change| stays(change, self.entries.contains_key(&change.item), own_mark));
-        if let Some(mark) = theirs.iter().find(|change| change.item == mark) {
-            let known: BTreeSet<&ItemKey> = theirs.iter().map(|change| &change.item).collect();
-            self.entries.retain(|item, change| stays(change, known.contains(item), Some(mark.version)));
+    /// Removes the entries that range tombstones cover, and returns the items that are deleted by that.
+    fn apply_range_tombstones(&mut self) -> Vec<ItemKey> {
+        let mut deleted = Vec::new();
+        for kind in DELETABLE_KINDS {
+            let Some(range) = self.entries.get(&range_tombstone_key(kind)).cloned() else { continue };
+            let spared = BTreeSet::from_iter(range.value.as_deref().unwrap_or_default().split(' '));
+            let covered = self.entries.extract_if(.., |item, change| {
+                item.0 == kind && change.version <= range.version && !spared.contains(&*name_hash(item))
+            });
+            deleted.extend(covered.filter(|(_, change)| change.value.is_some()).map(|(item, _)| item));
         }
-        dropped
+        deleted
     }
 
     /// Takes the changes saved by the previous run, which the cluster may have missed. Returns nothing until the node
@@ -507,28 +470,21 @@ impl Catalog {
             .collect()
     }
 
-    /// Drops the oldest tombstones beyond `TOMBSTONES_MAX` per kind. For users and rules, records the version of the
-    /// newest dropped one, for `apply_missed_deletions`. All nodes drop the same tombstones. Otherwise they would keep
-    /// sending each other the dropped ones.
-    pub(super) fn limit_tombstones(&mut self) {
-        let tombstones = self.entries.values().filter(|change| change.value.is_none());
-        let mut tombstones: Vec<_> =
-            tombstones.map(|change| (change.item.0, change.version, change.item.1.clone())).collect();
-        tombstones.sort_unstable();
-        for of_kind in tombstones.chunk_by(|one, other| one.0 == other.0) {
-            for (kind, version, name) in &of_kind[..of_kind.len().saturating_sub(TOMBSTONES_MAX)] {
-                self.entries.remove(&(*kind, name.clone()));
-                if LIST_PARAMETERS.iter().any(|(listed, _)| listed == kind) {
-                    let new = Change {
-                        item: newest_dropped_tombstone_key(*kind),
-                        value: Some(String::new()),
-                        version: *version,
-                    };
-                    let mark = self.entries.entry(newest_dropped_tombstone_key(*kind)).or_insert(new);
-                    mark.version = mark.version.max(*version);
-                }
-            }
+    /// Replaces old tombstones by range tombstones if there are too many, and returns those. Only one node of a cluster
+    /// may do that, and it must have all entries: the others delete the old items that it lacks.
+    pub(super) fn compact_tombstones(&mut self, now_ms: u64) -> Vec<Change> {
+        let range_of = |kind| {
+            let tombstones = self.entries.values().filter(|change| change.item.0 == kind && change.value.is_none());
+            let old = tombstones.map(|change| change.version).filter(|it| it.time + TOMBSTONE_AGE_MS_MIN <= now_ms);
+            let version = old.clone().nth(TOMBSTONES_MAX).and_then(|_| old.max())?;
+            let spared = Vec::from_iter(self.live_items_of(kind).map(name_hash)).join(" ");
+            Some(Change { item: range_tombstone_key(kind), value: Some(spared), version })
+        };
+        let ranges = Vec::from_iter(DELETABLE_KINDS.into_iter().filter_map(range_of));
+        if !ranges.is_empty() {
+            self.merge(ranges.clone());
         }
+        ranges
     }
 
     /// All entries, with libraries and scripts last.
@@ -739,14 +695,14 @@ mod tests {
         let mut member = Member::founder(&[("requirepass", "secret")]);
         let is_open = |catalog: &Catalog| catalog.get(&default_user_key()).unwrap().contains("nopass");
         member.0.reconfigure(&Settings::default(), 200);
-        member.0.reset_removed_to_defaults(&[&Vec::new()], 200);
+        member.0.reset_unconfigured_items(&[&Vec::new()], 200);
         assert!(is_open(&member.0));
         member.0.reconfigure(&member.1, 300);
         member.0.apply_agreed_config(&[&Vec::new()], 300);
         assert!(!is_open(&member.0));
         member.0.set(default_user_key(), Some("off".to_owned()), 400);
         member.0.reconfigure(&Settings::default(), 500);
-        assert!(member.0.reset_removed_to_defaults(&[], 500).is_empty());
+        assert!(member.0.reset_unconfigured_items(&[], 500).is_empty());
     }
 
     #[test]
@@ -763,35 +719,40 @@ mod tests {
     }
 
     #[test]
-    fn nodes_forget_the_same_tombstones() {
-        let (mut one, mut other) = (Member::founder(&[]), Member::new(2, &[]));
-        for number in 0..TOMBSTONES_MAX as u64 + 10 {
-            let member = if number % 2 == 0 { &mut one } else { &mut other };
-            member.0.set(user(&number.to_string()), None, 10 + number);
-        }
-        other.merge_from(&one);
-        one.merge_from(&other);
-        assert_eq!(one.0.digest(), other.0.digest());
-        assert_eq!(one.0.changes().filter(|change| change.value.is_none()).count(), TOMBSTONES_MAX);
+    fn configured_item_has_its_default_while_its_member_is_away_but_a_password_stays() {
+        let configured = [("replicas", "2"), ("user", "u on"), ("shield-rules", "a:"), ("requirepass", "secret")];
+        let (mut founder, mut joiner) = (Member::founder(&configured), Member::new(2, &[]));
+        joiner.merge_from(&founder);
+        assert!(joiner.0.reset_unconfigured_items(&[founder.0.configured_hashes()], 200).is_empty());
+        let before = catalog_items_in_settings(&founder.1);
+        joiner.0.reset_unconfigured_items(&[], 200);
+        founder.merge_from(&joiner);
+        assert_eq!(catalog_items_in_settings(&founder.1), Member::new(3, &configured[3..]).0.own);
+        founder.0.apply_agreed_config(&[joiner.0.configured_hashes()], 300);
+        joiner.merge_from(&founder);
+        assert_eq!(catalog_items_in_settings(&joiner.1), before);
+        joiner.0.set(user("u"), Some(before[&user("u")].clone()), 400);
+        assert!(joiner.0.reset_unconfigured_items(&[], 500).iter().all(|change| change.item != user("u")));
     }
 
     #[test]
-    fn deleted_user_stays_deleted_without_its_tombstone_whichever_node_learns_first() {
-        for is_away_first in [false, true] {
-            let (mut stayed, mut away) = (Member::founder(&[("user", "kept on")]), Member::new(2, &[]));
-            stayed.0.set(user("0"), Some("on nopass".to_owned()), 200);
+    fn deleted_item_stays_deleted_without_its_tombstone_whichever_node_learns_first() {
+        for (kind, is_away_first) in DELETABLE_KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+            let (mut stayed, mut away) = (Member::founder(&[]), Member::new(2, &[]));
+            let item = |name: &str| (kind, name.to_owned());
+            ["0", "kept", "gone"].into_iter().for_each(|name| drop(stayed.0.set(item(name), Some(String::new()), 200)));
             away.merge_from(&stayed);
-            (0..TOMBSTONES_MAX + 10).for_each(|number| drop(stayed.0.set(user(&number.to_string()), None, 300)));
-            stayed.0.limit_tombstones();
-            away.0.set(user("later"), Some("on".to_owned()), 9_000);
+            away.0.set(item("gone"), None, 250);
+            (0..=TOMBSTONES_MAX).for_each(|number| drop(stayed.0.set(item(&number.to_string()), None, 300)));
+            assert!(stayed.0.compact_tombstones(2_000).is_empty() && stayed.0.compact_tombstones(9_000).len() == 1);
+            away.0.set(item("later"), Some(String::new()), 9_000);
             let (first, second) = if is_away_first { (&mut away, &mut stayed) } else { (&mut stayed, &mut away) };
             first.merge_from(second);
             second.merge_from(first);
-            assert_eq!(
-                Vec::from_iter(away.0.live_items_of(Kind::User).map(|item| &item.1)),
-                ["default", "kept", "later"]
-            );
+            let names = away.0.live_items_of(kind).map(|item| &item.1).filter(|name| *name != DEFAULT_USER);
+            assert_eq!(Vec::from_iter(names), ["kept", "later"]);
             assert!(away.0.digest() == stayed.0.digest() && away.1.users.get("0").is_none());
+            assert_eq!(away.0.changes().filter(|change| change.value.is_none()).count(), 1);
         }
     }
 

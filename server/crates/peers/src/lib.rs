@@ -31,10 +31,11 @@ pub mod version;
 
 use std::{net::SocketAddr, sync::Arc};
 
+use parking_lot::Mutex;
 use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
 use rondache_config::{cluster::loopback_if_unspecified, settings::Settings};
 use rondache_protocol::bus::identity::{Identity, NodeId};
-use rondache_status::ClusterStatus;
+use rondache_status::{ClusterStatus, KeysByDatabase};
 
 use self::{
     bus::forwarding::SharedDialler,
@@ -62,11 +63,13 @@ pub struct Cluster {
     /// Requests of operators to the cluster layer.
     pub control: ControlRequests,
     /// The cluster's settings, users, rules and code.
-    pub catalog: SharedCatalog,
+    pub catalog: Arc<SharedCatalog>,
     /// The dialler with which workers open their links to other nodes.
     pub forwarding: SharedDialler,
     /// Slots whose writes wait for replicas.
     pub awaited: SlotsAwaitingReplicas,
+    /// The sum of the keys that the other members have last reported.
+    pub keys_of_others: Mutex<KeysByDatabase>,
     /// What is wrong with this node.
     pub problems: Arc<Problems>,
     /// Counters of the cluster thread.
@@ -90,9 +93,10 @@ impl Cluster {
             guard: FreezeGuard::default(),
             status: StatusCell::default(),
             control: ControlRequests::default(),
-            catalog: SharedCatalog::new(catalog),
+            catalog: Arc::new(SharedCatalog::new(catalog)),
             forwarding: SharedDialler::default(),
             awaited: SlotsAwaitingReplicas::default(),
+            keys_of_others: Mutex::default(),
             problems: Arc::default(),
             gossip_stats: Arc::default(),
             replication_stats: Arc::default(),

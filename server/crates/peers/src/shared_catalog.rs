@@ -88,6 +88,8 @@ struct State {
     live: usize,
     /// The highest cluster version that at least half of the live members support.
     version_max_of_half: u16,
+    /// The processes that have missed a stop, until the catalog lists them.
+    missed_stop: Vec<Identity>,
     is_founder: bool,
     rise: UpgradeTimer,
 }
@@ -106,6 +108,7 @@ impl SharedCatalog {
             quorum: 1,
             live: 1,
             version_max_of_half: version::FIRST_VERSION,
+            missed_stop: Vec::new(),
             is_founder: false,
             rise: UpgradeTimer::default(),
         };
@@ -168,7 +171,6 @@ impl SharedCatalog {
     pub fn record_code_flush(&self, kind: Kind) {
         let items: Vec<ItemKey> = self.read(|catalog| catalog.live_items_of(kind).cloned().collect());
         items.into_iter().for_each(|item| self.record_code_change(item, None));
-        self.state.lock().catalog.limit_tombstones();
     }
 
     /// Takes the scripts and libraries that other members have changed, with their source. `None`: deleted.
@@ -178,24 +180,33 @@ impl SharedCatalog {
         std::mem::take(&mut state.code).into_iter().map(with_text).map(|(text, item)| (item, text)).collect()
     }
 
-    /// Records that `members` have missed the stop with the id `stop`. Each finds that out by [`Self::stop_missed_by`]
-    /// when it is back, even if all other nodes have been replaced by then.
-    pub fn record_missed_stop(&self, members: &[Identity], stop: u64) {
-        let (state, prefixes) = (&mut *self.state.lock(), Vec::from_iter(members.iter().map(missed_stop_prefix)));
-        let earlier = state.catalog.get(&missed_stop_key()).unwrap_or_default().split_whitespace();
-        let earlier = earlier.filter(|word| !prefixes.iter().any(|prefix| word.starts_with(prefix)));
-        let words = prefixes.iter().map(|prefix| format!("{prefix}{stop}")).chain(earlier.map(str::to_owned));
-        let value = Vec::from_iter(words.take(MISSED_STOP_MEMBERS_MAX)).join(" ");
-        let change = state.catalog.set(missed_stop_key(), Some(value), clock::unix_ms());
-        self.queue_for_broadcast(state, vec![change]);
+    /// Records that these processes have missed a stop of the cluster. The catalog keeps that, so that the members know
+    /// it even if all of them have been replaced when such a process is back.
+    pub fn add_missed_stop(&self, members: &[Identity]) {
+        self.state.lock().missed_stop.extend(members);
     }
 
-    /// The id of the last stop that `member` has missed.
-    pub fn stop_missed_by(&self, member: &Identity) -> Option<u64> {
-        self.read(|catalog| {
-            let (mut words, prefix) = (catalog.get(&missed_stop_key())?.split_whitespace(), missed_stop_prefix(member));
-            words.find_map(|word| word.strip_prefix(&prefix)?.parse().ok())
-        })
+    /// The processes that have missed a stop of the cluster, the latest first.
+    pub(crate) fn missed_stop(&self) -> Vec<Identity> {
+        self.state.lock().all_missed_stop()
+    }
+
+    /// Does the work that is due about once a second. The oldest member of a quorum compacts the tombstones.
+    pub fn maintain(&self, view: &View, me: Identity) {
+        let state = &mut *self.state.lock();
+        if !state.catalog.is_initialized() {
+            return;
+        }
+        let is_oldest = view.has_quorum() && view.oldest().is_some_and(|oldest| oldest.info.identity == me);
+        let mut changes = if is_oldest { state.catalog.compact_tombstones(clock::unix_ms()) } else { Vec::new() };
+        if !state.missed_stop.is_empty() {
+            let value = serde_json::to_string(&state.all_missed_stop()).ok();
+            changes.push(state.catalog.set(missed_stop_key(), value, clock::unix_ms()));
+            state.missed_stop.clear();
+        }
+        if !changes.is_empty() {
+            self.queue_for_broadcast(state, changes);
+        }
     }
 
     /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if no quorum answers.
@@ -214,9 +225,6 @@ impl SharedCatalog {
     }
 
     fn queue_for_broadcast(&self, state: &mut State, changes: Vec<Change>) {
-        if changes.iter().any(|change| change.value.is_none()) {
-            state.catalog.limit_tombstones();
-        }
         state.unsent.extend(changes.into_iter().map(|change| (change.item.clone(), change)));
         self.has_news.notify_one();
         self.has_changed.notify_one();
@@ -325,11 +333,10 @@ impl SharedCatalog {
         let has_heard_all = others.len() + 1 >= view.quorum_population();
         let mut changes =
             if has_heard_all { state.catalog.apply_agreed_config(&others, clock::unix_ms()) } else { Vec::new() };
-        // Reset nothing while a former member is away. It may only be restarting, and still configure the item.
-        if view.members.values().all(|member| view.live().any(|live| live.info.dir_id == member.info.dir_id))
-            && has_heard_all
-        {
-            changes.extend(state.catalog.reset_removed_to_defaults(&others, clock::unix_ms()));
+        // Reset nothing just after a member has left. It may only be restarting, and still configure the item.
+        let mut left = view.members.values().filter(|member| !member.may_serve() && member.info.is_leaving);
+        if has_heard_all && left.all(|member| view.live().any(|live| live.info.replaces(&member.info))) {
+            changes.extend(state.catalog.reset_unconfigured_items(&others, clock::unix_ms()));
         }
         if !changes.is_empty() {
             let items: Vec<ItemKey> = changes.iter().map(|change| change.item.clone()).collect();
@@ -361,11 +368,14 @@ impl SharedCatalog {
     }
 }
 
-fn missed_stop_prefix(member: &Identity) -> String {
-    format!("{}-{}:", member.id, member.generation)
-}
-
 impl State {
+    fn all_missed_stop(&self) -> Vec<Identity> {
+        let listed = self.catalog.get(&missed_stop_key()).and_then(|list| serde_json::from_str(list).ok());
+        let all: BTreeSet<Identity> =
+            self.missed_stop.iter().chain::<&Vec<_>>(&listed.unwrap_or_default()).copied().collect();
+        all.into_iter().rev().take(MISSED_STOP_MEMBERS_MAX).collect()
+    }
+
     fn sync_request(&self) -> CatalogMessage {
         CatalogMessage::Compare { digest: self.catalog.digest(), round: self.sent_round }
     }

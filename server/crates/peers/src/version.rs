@@ -11,7 +11,7 @@ use rondache_cluster::member::View;
 use rondache_protocol::bus::identity::Identity;
 
 /// The version of a cluster whose catalog names none.
-pub const FIRST_VERSION: u16 = 2;
+pub const FIRST_VERSION: u16 = 3;
 
 /// Checks that a program which supports the cluster versions `min` to `max` can be a member of a cluster at `version`.
 ///

@@ -480,11 +480,14 @@ mod tests {
     }
 }
 
+/// For each database: all keys, those with a TTL, and the hashes in which a field has a TTL.
+pub type KeysByDatabase = [[u64; 3]; 16];
+
 /// The state of a member, as it reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
     /// Keys that it owns.
-    pub keys: u64,
+    pub keys: KeysByDatabase,
     /// The member's hits and misses.
     pub reads: HitsAndMisses,
     /// Memory that it uses.

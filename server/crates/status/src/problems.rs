@@ -29,12 +29,18 @@ pub enum DataLossKind {
     DoubtfulKeys,
     /// Single-slot databases (`whole-databases`) that continued to serve possibly outdated data.
     OldDatabases,
+    /// Writes that a member executed apart from the others, and that were undone when they met again.
+    UndoneWrites,
+    /// Members that failed while their replicas were behind by more than the usual milliseconds.
+    LaggingOwners,
+    /// Keys that this node dropped in order to merge into another cluster.
+    MergedKeys,
 }
 
 /// The data losses since the node's start, by kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DataLossCounts {
-    counts: [u64; 4],
+    counts: [u64; 7],
     /// The Unix time of the latest loss. 0: there was none.
     pub last_ms: u64,
 }
@@ -52,7 +58,9 @@ impl DataLossCounts {
 
     /// The name and the count of each [`DataLossKind`].
     pub fn by_kind(self) -> impl Iterator<Item = (&'static str, u64)> {
-        ["empty_slots", "refused_snapshots", "doubtful_keys", "old_databases"].into_iter().zip(self.counts)
+        "empty_slots refused_snapshots doubtful_keys old_databases undone_writes lagging_owners merged_keys"
+            .split(' ')
+            .zip(self.counts)
     }
 }
 

@@ -100,7 +100,14 @@ pub struct DbSize {
 }
 
 impl DbSize {
-    fn add(&mut self, db: &Db, served: ShardSlots) {
+    /// All keys, those with a deadline, and the hashes that have fields with a deadline.
+    #[must_use]
+    pub fn key_counts(self) -> [u64; 3] {
+        [self.keys, self.volatile, self.hashes_with_field_deadlines].map(|count| count as u64)
+    }
+
+    /// Adds a shard's part of the database, without the slots that this node only replicates.
+    pub fn add(&mut self, db: &Db, served: ShardSlots) {
         self.table_bytes += db.table.memory_usage();
         let len = db.table.len();
         let keys = db.len_in_slots(served);

@@ -18,7 +18,7 @@ use rondache_cluster::{
     table::Row,
 };
 use rondache_commands::executor::{execute::ThreadResources, harness::run_on};
-use rondache_config::{cluster::ClusterSettings, settings::Settings};
+use rondache_config::{cluster::ClusterSettings, parameters, settings::Settings};
 use rondache_node::{Node, session::Session, state::activity::IDLE_ROUND_MS};
 use rondache_peers::{
     bus::{control::Control, credentials::ClusterFacts},
@@ -58,7 +58,10 @@ use rondache_store::{
 use rondache_system::clock;
 
 use self::streams::Streams;
-use super::{clients::parse_replies, world::Options};
+use super::{
+    clients::parse_replies,
+    world::{EXTRAS, Options},
+};
 
 /// The seed of the cluster's key hashes, which its first node would choose at random.
 const HASH_SEED: u64 = 7;
@@ -108,9 +111,10 @@ pub(super) struct SimNode {
     pub(super) is_leaving: bool,
     /// When its process ends, after it has notified the others that it leaves.
     pub(super) ends_ms: Option<u64>,
-    /// Decides when this node stops looking for its former members, and restarts the cluster itself. `None`: the node
-    /// has no former members.
-    pub(super) founding: Option<BootstrapDecider>,
+    /// Decides when this node stops looking for its cluster, and starts one itself.
+    pub(super) founding: BootstrapDecider,
+    /// Whether the node has former members.
+    pub(super) was_member: bool,
     lacks_memory: bool,
     /// The content of its `.cluster` file.
     pub(super) saved: SavedCluster,
@@ -120,6 +124,7 @@ pub(super) struct SimNode {
     outlets: ReplicationReceivers,
     /// When the node started. Its regular work is due at fixed times after that.
     born_ms: u64,
+    heartbeat_due_ms: u64,
     slots: u16,
 }
 
@@ -155,7 +160,10 @@ impl SimNode {
         let fixed = rules::Options { wait_ms: Some(500), lease_ms: Some(3000), ..rules::Options::default() };
         let rule = options.is_shielded.then(|| (Box::default(), fixed));
         let shield = Rules::new(rule, &Rules::default());
-        let settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
+        let mut settings = Settings { ttl_jitter_percent: 0, cluster, shield, ..Settings::default() };
+        for (name, value) in EXTRAS.into_iter().filter(|_| options.configures_extras) {
+            parameters::lookup(name).expect("a setting").set(&mut settings, value).expect("a valid value");
+        }
         let path = saved::file_name(BUS_PORT);
         let mut file = ClusterFile { before: SavedCluster::read(&path).expect("a whole file"), path };
         let last_run_files = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
@@ -206,13 +214,15 @@ impl SimNode {
             is_joined: false,
             is_leaving: false,
             ends_ms: None,
-            founding: (!saved.members.is_empty()).then(|| BootstrapDecider::new(true, 1)),
+            founding: BootstrapDecider::new(!saved.members.is_empty(), Some(1)),
+            was_member: !saved.members.is_empty(),
             lacks_memory: options.lacks_memory,
             saved,
             jobs: Vec::new(),
             mover: Mover::new(replication.clone(), clock::unix_ms()),
             outlets,
             born_ms: now.ms,
+            heartbeat_due_ms: now.ms,
             slots: options.slots,
             replication,
             node,
@@ -225,7 +235,7 @@ impl SimNode {
 
     /// Makes the node a member of the cluster with `members`. `role` says whether it has started or joined the cluster.
     pub(super) fn enter_cluster(&mut self, now: Now, members: Vec<MemberRecord>, role: JoinedAs) {
-        if self.is_joined && self.founding.is_none() {
+        if self.is_joined && !self.was_member {
             return;
         }
         self.membership.on_seed_member_list(now.ms, members);
@@ -235,10 +245,10 @@ impl SimNode {
         self.apply_gossip_outputs();
     }
 
-    pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Vec<MemberRecord> {
-        self.membership.on_joiner(now.ms, info);
+    pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Option<Vec<MemberRecord>> {
+        let is_admitted = self.membership.on_joiner(now.ms, info);
         self.apply_gossip_outputs();
-        self.membership.member_records()
+        is_admitted.then(|| self.membership.member_records())
     }
 
     pub(super) fn on_datagram(&mut self, now: Now, payload: &[u8]) {
@@ -305,9 +315,21 @@ impl SimNode {
         self.view.live().map(|member| member.info.identity).filter(|identity| *identity != me).collect()
     }
 
+    /// Sends a heartbeat if one is due, as `run_freeze_guard_heartbeat` does.
+    pub(super) fn beat(&mut self, now: Now) {
+        if now.ms >= self.heartbeat_due_ms {
+            self.heartbeat_due_ms = now.ms + HEARTBEAT_INTERVAL_MS;
+            self.node.progress.record_pace(clock::boot_ms());
+            if !self.node.is_withdrawn() {
+                self.node.record_freeze_guard_heartbeat();
+            }
+        }
+    }
+
     /// Runs the node's periodic work that is due at `now`, such as gossip, join attempts and coordinator ticks.
     pub(super) fn tick(&mut self, now: Now, random: &mut fastrand::Rng) {
         let age_ms = now.ms - self.born_ms;
+        self.beat(now);
         if now.ms >= self.membership.next_due_ms() {
             self.membership.tick(now.ms);
             self.apply_gossip_outputs();
@@ -316,11 +338,8 @@ impl SimNode {
             self.ends_ms = Some(now.ms);
         }
         let pause_ms = if self.is_joined { SEED_RECHECK_INTERVAL_MS } else { JOIN_PAUSE_MS };
-        if age_ms.is_multiple_of(pause_ms) && (self.founding.is_some() || !self.is_joined) {
+        if age_ms.is_multiple_of(pause_ms) && (self.was_member || !self.is_joined) {
             self.outbox.push(OutgoingMessage::Join(Box::new(self.membership.me().clone())));
-        }
-        if age_ms.is_multiple_of(HEARTBEAT_INTERVAL_MS) {
-            self.node.record_freeze_guard_heartbeat();
         }
         let is_round = age_ms.is_multiple_of(IDLE_ROUND_MS);
         if is_round {

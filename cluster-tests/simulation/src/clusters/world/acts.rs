@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rondache_peers::thread::net::JoinedAs;
+use rondache_protocol::resp::value::Value;
 
 use super::{Host, World};
-use crate::clusters::node::SimNode;
+use crate::clusters::{node::SimNode, scenarios::SETTLE_TIMEOUT_MS};
 
 /// The largest number of hosts.
 const HOSTS_MAX: usize = 7;
@@ -14,11 +15,12 @@ const HARMLESS_LOSS_PERCENT_MAX: u8 = 5;
 
 impl World {
     /// Adds a host with a node. The first node starts the cluster, and later ones join it.
-    pub(super) fn add_host(&mut self) {
+    pub(in crate::clusters) fn add_host(&mut self) {
         let skew_ms_max = self.options.skew_ms_max;
         let skew_ms = self.random.i64(-skew_ms_max..=skew_ms_max);
         let skews_ms = vec![(self.now_ms, skew_ms)];
-        self.hosts.push(Host { node: None, frozen_until_ms: 0, inbox: Vec::new(), skews_ms, disk: Default::default() });
+        self.hosts.push(Host { skews_ms, ..Host::default() });
+        self.cut_off_retired_hosts();
         self.start_node(self.hosts.len() - 1);
     }
 
@@ -31,7 +33,7 @@ impl World {
             node.enter_cluster(now, Vec::new(), JoinedAs::Founder);
         }
         self.host_by_node.insert(node.identity, host);
-        self.hosts[host].node = Some(node);
+        self.hosts[host].node = Some(Box::new(node));
         self.hosts[host].inbox.clear();
     }
 
@@ -57,7 +59,7 @@ impl World {
     /// The hosts whose nodes are members and are not leaving.
     pub(in crate::clusters) fn active_hosts(&self) -> Vec<usize> {
         let stays = |node: &SimNode| node.is_joined && !node.is_leaving;
-        (0..self.hosts.len()).filter(|host| self.hosts[*host].node.as_ref().is_some_and(stays)).collect()
+        (0..self.hosts.len()).filter(|host| self.hosts[*host].node.as_deref().is_some_and(stays)).collect()
     }
 
     /// The host that executes each slot.
@@ -124,7 +126,7 @@ impl World {
     /// Starts a node on each host that has none.
     pub(in crate::clusters) fn restart_all(&mut self) {
         for host in 0..self.hosts.len() {
-            if self.hosts[host].node.is_none() {
+            if self.hosts[host].node.is_none() && !self.hosts[host].is_retired {
                 self.restart(host);
             }
         }
@@ -140,7 +142,58 @@ impl World {
     /// Sends SIGTERM to a node, even if it is the last.
     pub(in crate::clusters) fn terminate(&mut self, host: usize) {
         self.add_to_trace(&("terminate", host));
-        self.hosts[host].node.iter_mut().for_each(SimNode::leave);
+        self.hosts[host].node.iter_mut().for_each(|node| node.leave());
+    }
+
+    /// Sends SIGTERM to a node, and runs until it has ended.
+    pub(in crate::clusters) fn stop_and_wait(&mut self, host: usize) {
+        self.terminate(host);
+        self.run_while(SETTLE_TIMEOUT_MS, |world| world.hosts[host].node.is_some());
+        if self.hosts[host].node.is_some() {
+            self.fail("a node does not stop");
+        }
+    }
+
+    /// Lets a machine vanish for good. Its address refuses no connection.
+    pub(in crate::clusters) fn retire(&mut self, host: usize) {
+        self.hosts[host].is_retired = true;
+        self.cut_off_retired_hosts();
+        self.kill(host);
+    }
+
+    fn cut_off_retired_hosts(&mut self) {
+        for host in (0..self.hosts.len()).filter(|host| self.hosts[*host].is_retired) {
+            self.network.cut_off(&BTreeSet::from([host]), self.hosts.len(), false);
+        }
+    }
+
+    /// Lets these hosts stop again and again, in the same rhythm, until the faults end.
+    pub(in crate::clusters) fn slow_down(&mut self, hosts: impl IntoIterator<Item = usize>) {
+        let (stop_ms, run_ms) = (self.random.u64(500..1_000), self.random.u64(30..100));
+        for host in hosts {
+            self.hosts[host].stop_and_run_ms = Some((stop_ms, run_ms));
+            self.freeze(host, stop_ms);
+        }
+    }
+
+    /// Limits the replication streams from a host to a part of what its clients write, until the faults end.
+    pub(in crate::clusters) fn thin_out_streams_of(&mut self, host: usize) {
+        let bytes_per_s = self.random.u64(100..1_500);
+        self.add_to_trace(&("thin out", host, bytes_per_s));
+        self.faults.mark_faulty([host], self.now_ms);
+        self.faults.has_thin_links = true;
+        self.wires.stream_bytes_per_s.insert(host, bytes_per_s);
+    }
+
+    /// Runs a command on the data of a host's node.
+    pub(in crate::clusters) fn run_at_host(&self, host: usize, line: &str) -> Value {
+        self.switch_to_host(host);
+        self.hosts[host].node.as_ref().expect("a running node").run_now(0, line)
+    }
+
+    /// The sum of all losses that the nodes have reported.
+    pub(in crate::clusters) fn reported_losses(&self) -> u64 {
+        self.nodes().flat_map(|(_, node)| node.node.cluster.problems.losses().by_kind()).map(|(_, count)| count).sum()
     }
 
     /// Gives the disks to other hosts, as if the nodes got other addresses. No node may be running.
@@ -211,10 +264,15 @@ impl World {
         }
     }
 
-    /// Ends all faults of the network.
+    /// Ends all faults of the network, and makes slow hosts fast again.
     pub(in crate::clusters) fn heal(&mut self) {
         self.add_to_trace(&"heal");
         self.network.heal();
-        self.host_without_coordinator_messages = None;
+        self.cut_off_retired_hosts();
+        // Bytes that are queued on a thin link have their times of arrival already, so let them be sent anew.
+        let thin = std::mem::take(&mut self.wires.stream_bytes_per_s);
+        self.wires.streams_from(|host| thin.contains_key(&host)).into_iter().for_each(|wire| self.break_wire(wire));
+        self.hosts.iter_mut().for_each(|host| host.stop_and_run_ms = None);
+        (self.host_without_coordinator_messages, self.host_with_stuck_rows) = (None, None);
     }
 }

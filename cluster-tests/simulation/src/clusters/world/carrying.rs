@@ -44,7 +44,7 @@ impl World {
             self.network.is_connected_both_ways(from, *via) && self.network.is_connected_both_ways(*via, to)
         };
         let via = (0..self.hosts.len()).find(|via| self.is_running(*via) && reaches_both(via))?;
-        self.hosts[via].node.as_ref().filter(|node| node.is_joined).map(|node| (via, node.identity))
+        self.hosts[via].node.as_deref().filter(|node| node.is_joined).map(|node| (via, node.identity))
     }
 
     pub(super) fn flush_outbox(&mut self, host: usize, node: &mut SimNode) {
@@ -57,19 +57,12 @@ impl World {
                     }
                 }
                 OutgoingMessage::Control(to, Control::Coordinator(_))
-                    if self.host_without_coordinator_messages == Some(self.host_by_node[&to]) => {}
+                    if self.host_without_coordinator_messages == Some(self.host_by_node[&to])
+                        || self.host_with_stuck_rows == Some(host) => {}
                 OutgoingMessage::Control(to, message) => {
                     self.send(host, self.host_by_node[&to], Some(to), NodeInput::Control(node.identity, message));
                 }
-                OutgoingMessage::Join(info) if node.founding.is_some() => {
-                    self.probe_for_former_cluster(host, node, &info)
-                }
-                OutgoingMessage::Join(info) => {
-                    let to = self.random.usize(..self.hosts.len());
-                    if to != host {
-                        self.send(host, to, None, NodeInput::Join(info));
-                    }
-                }
+                OutgoingMessage::Join(info) => self.search_for_cluster(host, node, &info),
                 OutgoingMessage::Probe(of) => {
                     let place = self.host_by_node[&of];
                     let is_there = self.hosts[place].node.as_ref().is_some_and(|node| node.identity == of);
@@ -82,10 +75,11 @@ impl World {
         }
     }
 
-    /// Lets a restarted node ask all other hosts once for its former cluster, as in `thread/joining.rs`. If no
-    /// reachable host runs a member of a cluster, the node may start the cluster again by itself.
-    fn probe_for_former_cluster(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
-        let mut found = Vec::new();
+    /// Lets a node ask all hosts once for the cluster, as in `thread/joining.rs`. If it reaches no member, a former
+    /// member may start the cluster again. A new node must not found one while most hosts run members. In other cases
+    /// it may, but the simulation has only one cluster, so the node goes on waiting.
+    fn search_for_cluster(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
+        let mut found = vec![SeedProbeResult::Itself];
         for to in (0..self.hosts.len()).filter(|to| *to != host) {
             match &self.hosts[to].node {
                 _ if !self.network.is_connected_both_ways(host, to) => found.push(SeedProbeResult::Silence),
@@ -94,9 +88,17 @@ impl World {
                 Some(_) => self.send(host, to, None, NodeInput::Join(Box::new(me.clone()))),
             }
         }
-        let is_alone = !node.is_joined && found.len() + 1 == self.hosts.len();
-        if is_alone && node.founding.as_mut().is_some_and(|founding| founding.should_start_cluster(me.identity, &found))
-        {
+        if found.len() < self.hosts.len() {
+            found.push(SeedProbeResult::Refusal);
+        }
+        if node.is_joined || !node.founding.should_start_cluster(me.identity, &found) {
+            return;
+        }
+        if !node.was_member {
+            if self.active_hosts().len() * 2 > self.hosts.len() {
+                self.fail(&format!("host {host} founds a second cluster after {found:?}"));
+            }
+        } else {
             self.add_to_trace(&("starts the cluster again", host));
             let dead = |info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) };
             let members = node.saved.members.iter().map(|member| dead(member.info.clone())).collect();
@@ -111,8 +113,9 @@ impl World {
             NodeInput::Control(from, message) => node.on_control(now, from, message),
             NodeInput::Join(info) if node.is_joined && joiner_supports_cluster_version(node, &info) => {
                 let joiner = info.identity;
-                let members = node.on_joiner(now, *info);
-                self.send(host, self.host_by_node[&joiner], Some(joiner), NodeInput::Welcome(members));
+                if let Some(members) = node.on_joiner(now, *info) {
+                    self.send(host, self.host_by_node[&joiner], Some(joiner), NodeInput::Welcome(members));
+                }
             }
             NodeInput::Join(_) => {}
             NodeInput::Welcome(members) => node.enter_cluster(now, members, JoinedAs::Member),
@@ -185,7 +188,7 @@ impl World {
     fn dial_one(&mut self, from: usize, me: Identity, to: Identity, used_for: WirePurpose) -> u64 {
         let place = self.host_by_node[&to];
         let via = self.relay_for(from, place);
-        let wire = self.wires.dial(&mut self.random, [(from, me), (place, to)], via);
+        let wire = self.wires.dial(&mut self.random, [(from, me), (place, to)], via, used_for);
         if via.is_some() || self.network.is_connected_both_ways(from, place) {
             let head_start_ms = if via.is_some() { RELAY_FALLBACK_DELAY_MS } else { 0 };
             let at_ms = self.now_ms + head_start_ms + self.network.delay_ms(&mut self.random, (from, place));
@@ -207,10 +210,11 @@ impl World {
     }
 
     fn send_bytes(&mut self, wire: u64, from: &Identity, mut bytes: Vec<u8>) {
+        let bytes_per_s = self.wires.stream_bytes_per_s.get(&self.host_by_node[from]).copied();
         let Some(used) = self.wires.get_mut(wire).filter(|_| !bytes.is_empty()) else { return };
         let side = used.side_of(from);
         let (place, node_identity) = used.ends[1 - side];
-        let arrival_ms = used.arrival_ms(side, &mut bytes, &self.network, &mut self.random, self.now_ms);
+        let arrival_ms = used.arrival_ms(side, &mut bytes, (&self.network, bytes_per_s), &mut self.random, self.now_ms);
         if let Some(at_ms) = arrival_ms {
             self.schedule_input(at_ms, place, Some(node_identity), NodeInput::Wire(wire, WireEvent::Bytes(bytes)));
         }

@@ -17,6 +17,9 @@ const REPLICATION_LAG_MS_MAX: u64 = 500;
 /// A replica that is frozen for this long may still count as in sync.
 const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
 
+/// A set of slots, with one bit for each.
+pub(super) type SlotBits = u32;
+
 /// The guarantees for the keys after a round of faults, weakest first. Each variant includes the weaker ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::clusters) enum Guarantee {
@@ -45,10 +48,14 @@ pub(in crate::clusters) struct Faults {
     pub(super) freezes_ms: BTreeSet<u64>,
     /// Whether the network has failed.
     pub(super) has_cut: bool,
+    /// Whether replication streams were too thin for the writes.
+    pub(super) has_thin_links: bool,
+    /// Whether a node has seen an owner fail that had named it as lagging. Its replicas give no values then.
+    pub(super) has_lagging_survivor: bool,
     /// Whether clients could write on both sides of a cut.
     pub(super) is_split: bool,
-    /// The time spans in which each node executed the commands of each slot.
-    executed: BTreeMap<(u16, Identity), Vec<RangeInclusive<u64>>>,
+    /// For each node, the slots whose commands it executed, and when.
+    executed: BTreeMap<Identity, Vec<(SlotBits, RangeInclusive<u64>)>>,
 }
 
 impl Faults {
@@ -61,10 +68,10 @@ impl Faults {
         self.faulty.extend(hosts);
     }
 
-    pub(super) fn record_slot_served_by(&mut self, slot: u16, node: Identity, now_ms: u64) {
-        let spans = self.executed.entry((slot, node)).or_default();
-        let since_ms = spans.pop_if(|span| span.end() + STEP_MS >= now_ms).map(|span| *span.start());
-        spans.push(since_ms.unwrap_or(now_ms - STEP_MS)..=now_ms + STEP_MS);
+    pub(super) fn record_slots_served_by(&mut self, slots: SlotBits, node: Identity, now_ms: u64) {
+        let spans = self.executed.entry(node).or_default();
+        let last = spans.pop_if(|(before, span)| *before == slots && span.end() + STEP_MS >= now_ms);
+        spans.push((slots, last.map_or(now_ms - STEP_MS, |(_, span)| *span.start())..=now_ms + STEP_MS));
     }
 
     pub(in crate::clusters) fn expected_guarantee(&self, options: &Options) -> Guarantee {
@@ -77,6 +84,8 @@ impl Faults {
         };
         match self.faulty.len() <= replicas {
             _ if options.lacks_memory => Guarantee::NoOutdatedValue,
+            // The replicas behind a thin link may have been dropped.
+            _ if self.has_thin_links && self.ends > 0 || self.has_lagging_survivor => Guarantee::NoOutdatedValue,
             _ if is_exact => Guarantee::Linearizable,
             true => Guarantee::OldKeysStay,
             false if options.policy == PartitionPolicy::Majority && self.killed.is_empty() => Guarantee::OldKeysStay,
@@ -105,12 +114,14 @@ impl Faults {
     /// Whether a write may have been lost with the node that executed it. Only then may the value that it replaced or
     /// deleted reappear.
     pub(in crate::clusters) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
-        let mut spans = self.killed.iter().filter_map(|node| self.executed.get(&(slot, *node))).flatten();
+        let spans = self.killed.iter().filter_map(|node| self.executed.get(node)).flatten();
+        let mut spans = spans.filter(|(slots, _)| slots >> slot & 1 == 1).map(|(_, span)| span);
         let may_be_unsent =
             self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
         // A freeze alone does not excuse an old value: the frozen node knows that it may have missed writes.
         let is_unknown = may_be_unsent
             || self.has_cut
+            || self.has_thin_links
             || self.killed.len() > 1
             || self.may_promote_replica_missing_write(*write_ms.end());
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();

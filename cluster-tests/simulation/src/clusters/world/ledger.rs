@@ -16,6 +16,10 @@ const KEYS: usize = 150;
 /// The mean time between two commands that delete or overwrite a canary key.
 const MEAN_COMMAND_INTERVAL_MS: u64 = 80;
 
+/// The span of a slot's writes that may be lost with its owner, if no partition has hidden them. Writes go on for a
+/// second when a replica falls behind, and for less than another while the members confirm its removal.
+const LOST_WRITES_SPAN_MS_MAX: u64 = 2_000;
+
 /// The commands that create a key `K` with the value `old`, and that read it.
 const WRITE_AND_READ_BY_TYPE: [(&str, &str); 5] = [
     ("SET K old", "GET K"),
@@ -107,7 +111,7 @@ impl World {
     /// The host's node, if it executes the slot's commands now.
     fn node_if_serving(&self, host: usize, slot: u16) -> Option<&SimNode> {
         self.switch_to_host(host);
-        self.hosts[host].node.as_ref().filter(|node| self.is_running(host) && node.serves_slot(slot))
+        self.hosts[host].node.as_deref().filter(|node| self.is_running(host) && node.serves_slot(slot))
     }
 
     fn assert_old_value_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(u64) -> bool) {
@@ -150,7 +154,10 @@ impl World {
         self.random.shuffle(&mut hosts);
         let key = &self.ledger.keys[at];
         let node = hosts.into_iter().find_map(|host| self.node_if_serving(host, key.slot));
-        let Some(node) = node.filter(|node| key.outdated.is_none() && node.coordinator().may_write()) else { return };
+        // `run_now` does not wait for replicas, so it must not run where a client's write would.
+        let is_acknowledged =
+            |node: &&SimNode| node.coordinator().may_write() && !node.node.cluster.awaited.has_lagging_replica();
+        let Some(node) = node.filter(|node| key.outdated.is_none() && is_acknowledged(node)) else { return };
         if node.run_now(DB, &line.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
             self.add_to_trace(&(node.identity, line, key.name.clone()));
             self.ledger.keys[at].outdated = Some((line, self.now_ms));
@@ -167,12 +174,21 @@ impl World {
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1 || self.ledger.has_lost_report;
         let may_be_lost = self.faults.expected_guarantee(&self.options) == Guarantee::NoOutdatedValue
             && (is_reported || may_be_silent);
+        let mut undone_ms: BTreeMap<u16, Vec<u64>> = BTreeMap::new();
         for key in &self.ledger.keys {
+            if let Some((_, at_ms)) = key.outdated.filter(|_| key.has_old_value_at(self.owner(key.slot))) {
+                undone_ms.entry(key.slot).or_default().push(at_ms);
+            }
             self.assert_old_value_gone(key, self.owner(key.slot), |at_ms| {
                 self.faults.may_have_lost_write(key.slot, at_ms..=at_ms)
             });
             if key.outdated.is_none() && !may_be_lost && !key.has_old_value_at(self.owner(key.slot)) {
                 self.fail(&format!("{key:?} is lost; reported: {is_reported}"));
+            }
+        }
+        for (slot, times_ms) in undone_ms.iter().filter(|_| !self.faults.has_cut && self.faults.killed.len() == 1) {
+            if times_ms.iter().any(|one| times_ms.iter().any(|other| other + LOST_WRITES_SPAN_MS_MAX < *one)) {
+                self.fail(&format!("slot {slot} has lost the writes of {times_ms:?}"));
             }
         }
     }

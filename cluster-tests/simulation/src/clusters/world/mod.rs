@@ -11,6 +11,7 @@ mod verdict;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
+    ops::Range,
     time::Duration,
 };
 
@@ -29,8 +30,11 @@ use rondache_system::{
 use tokio::runtime::Runtime;
 use xxhash_rust::xxh3::Xxh3;
 
-pub(super) use self::faults::{Faults, Guarantee};
-use self::{catalog::RuleChangeLog, ledger::CanaryKeys, verdict::InvariantState};
+use self::{catalog::ChangeLog, ledger::CanaryKeys, verdict::InvariantState};
+pub(super) use self::{
+    catalog::EXTRAS,
+    faults::{Faults, Guarantee},
+};
 use super::{
     clients::{Application, Client, History, Role, look_aside::LookAside},
     node::{Now, SimNode},
@@ -76,6 +80,8 @@ pub(super) struct Options {
     pub(super) lacks_memory: bool,
     /// Whether the clients' database is whole. All keys are in slot 0 then.
     pub(super) is_whole: bool,
+    /// Whether the configuration of newly started nodes has the [`EXTRAS`].
+    pub(super) configures_extras: bool,
     pub(super) forget_after: Duration,
     /// The lowest and the highest cluster version that newly started nodes support.
     pub(super) versions: (u16, u16),
@@ -103,6 +109,7 @@ impl Default for Options {
             has_dir: false,
             lacks_memory: false,
             is_whole: false,
+            configures_extras: false,
             forget_after: GossipSettings::default().forget_after,
             versions: rondache_protocol::bus::hello::VERSIONS,
         }
@@ -132,8 +139,13 @@ pub(super) enum CoveragePoint {
 }
 
 /// A machine with an address, clocks, and at most one node.
+#[derive(Default)]
 pub(super) struct Host {
-    pub(super) node: Option<SimNode>,
+    pub(super) node: Option<Box<SimNode>>,
+    /// Set while the host is slow: for how long it stops each time, and for how long it runs in between.
+    stop_and_run_ms: Option<(u64, u64)>,
+    /// Whether the machine has vanished for good.
+    is_retired: bool,
     pub(super) frozen_until_ms: u64,
     /// Events for the node that it has not handled yet.
     inbox: Vec<NodeInput>,
@@ -170,10 +182,12 @@ pub(super) struct World {
     pub(super) is_strict: bool,
     /// The faults of the current round.
     faults: Faults,
-    operator: RuleChangeLog,
+    operator: ChangeLog,
     ledger: CanaryKeys,
     /// A host that gets no messages of coordinators, although gossip reaches it.
     host_without_coordinator_messages: Option<usize>,
+    /// A host whose coordinator's messages do not get through, as the rows of 16,384 slots on a thin link.
+    pub(super) host_with_stuck_rows: Option<usize>,
     /// The events, such as a failover, that have occurred at least once in this run.
     pub(super) reached: BTreeSet<CoveragePoint>,
     pub(super) history: History,
@@ -206,9 +220,10 @@ impl World {
             random: fastrand::Rng::with_seed(seed),
             is_strict: false,
             faults: Faults::default(),
-            operator: RuleChangeLog::default(),
+            operator: ChangeLog::default(),
             ledger: CanaryKeys::default(),
             host_without_coordinator_messages: None,
+            host_with_stuck_rows: None,
             reached: BTreeSet::new(),
             history: History::default(),
             look_aside: LookAside::default(),
@@ -245,6 +260,19 @@ impl World {
         let until_ms = self.now_ms + ms;
         while self.now_ms < until_ms {
             self.step();
+        }
+    }
+
+    pub(super) fn run_for_random(&mut self, ms: Range<u64>) {
+        let ms = self.random.u64(ms);
+        self.run(ms);
+    }
+
+    /// As [`Self::run_while`], for a condition that is too slow to check at each step.
+    fn run_in_rounds_while(&mut self, max_ms: u64, holds: impl Fn(&Self) -> bool) {
+        let until_ms = self.now_ms + max_ms;
+        while holds(self) && self.now_ms < until_ms {
+            self.run(250);
         }
     }
 
@@ -310,7 +338,8 @@ impl World {
     }
 
     pub(super) fn is_running(&self, host: usize) -> bool {
-        self.hosts[host].node.is_some() && self.now_ms >= self.hosts[host].frozen_until_ms
+        let Host { node, frozen_until_ms, .. } = &self.hosts[host];
+        self.now_ms >= *frozen_until_ms && node.as_ref().is_some_and(|node| !node.node.is_withdrawn())
     }
 
     /// Sets this thread's clocks and disk to those of a host.
@@ -333,8 +362,17 @@ impl World {
             self.deliver_to_inbox(event);
         }
         for host in 0..self.hosts.len() {
+            if let Some((stop_ms, run_ms)) = self.hosts[host].stop_and_run_ms
+                && self.now_ms >= self.hosts[host].frozen_until_ms + run_ms
+            {
+                self.freeze(host, stop_ms);
+            }
             if self.is_running(host) {
                 self.step_node(host);
+            } else if self.now_ms >= self.hosts[host].frozen_until_ms {
+                // A withdrawn node is like a frozen one, but measures its pace.
+                let now = self.now();
+                self.hosts[host].node.iter_mut().for_each(|node| node.beat(now));
             }
         }
         self.resume_or_break_stalled_wires();
@@ -416,7 +454,7 @@ impl World {
     /// Connects idle clients that have no node, or whose node is leaving, to other nodes.
     fn reconnect_idle_clients(&mut self) {
         let is_good = |host: &usize| {
-            let node = self.hosts[*host].node.as_ref().filter(|_| !self.hosts_without_clients.contains(host));
+            let node = self.hosts[*host].node.as_deref().filter(|_| !self.hosts_without_clients.contains(host));
             node.is_some_and(|node| node.is_joined && !node.is_leaving && node.node.cluster.routing.is_clustered())
         };
         let good: Vec<usize> = (0..self.hosts.len()).filter(is_good).collect();

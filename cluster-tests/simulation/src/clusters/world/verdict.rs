@@ -7,7 +7,7 @@ use rondache_peers::status::ReplicationCount;
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use rondache_store::replicate::testing::slot_key_digests;
 
-use super::{BEGAN_UNIX_MS, CoveragePoint, Faults, World};
+use super::{BEGAN_UNIX_MS, CoveragePoint, Faults, World, faults::SlotBits};
 use crate::clusters::{
     clients::{CheckedKey, QUEUE_SLOTS, SeenError, TtlWrite, hash_tag_of, list_key_of, number_in_read_reply},
     node::SimNode,
@@ -20,8 +20,10 @@ const SLOT_UNSERVED_MAX_MS: u64 = 3_500;
 const TWO_WRITERS_MAX_MS: u64 = 3_500;
 /// How long a node may keep a slot's data if the slot table does not list the node for that slot.
 const LEFTOVER_DATA_MAX_MS: u64 = 2_000;
-/// How often the slot tables are checked.
-const SLOT_TABLE_CHECK_INTERVAL_MS: u64 = 50;
+/// How long a healthy node may be refused as a replica, because it has lagged.
+const PROBATION_MAX_MS: u64 = 12_000;
+/// How often the nodes' counters are read for coverage points.
+const COVERAGE_INTERVAL_MS: u64 = 250;
 
 /// The state of the checks.
 #[derive(Debug, Default)]
@@ -32,16 +34,18 @@ pub(super) struct InvariantState {
     taken: BTreeSet<(u16, u64, Identity)>,
     /// The slots that no node serves at the moment, and since when.
     unserved_since_ms: BTreeMap<u16, u64>,
-    /// When each slot was last undisputed. A slot is disputed while two nodes serve it that both have a quorum and see
+    /// The disputed slots, and since when. A slot is disputed while two nodes serve it that both have a quorum and see
     /// each other.
-    last_undisputed_ms: BTreeMap<u16, u64>,
+    disputed_since_ms: BTreeMap<u16, u64>,
+    /// The digest of each node's slot table at its last check.
+    table_digests: BTreeMap<Identity, u64>,
     /// For each slot and value with a TTL: the latest possible deadline on any host's clock.
     deadlines: BTreeMap<(u16, i64), u64>,
 }
 
 impl World {
     pub(super) fn check_step_invariants(&mut self) {
-        self.note_failovers();
+        (0..self.hosts.len()).for_each(|host| self.check_table_if_changed(host));
         // Tolerate UNKNOWN from a node that was frozen: if it lost the slot, it cannot know its writes' outcome.
         let was_frozen = |error: &SeenError| {
             error.reply.contains("UNKNOWN") && error.called_ms < self.hosts[error.host].frozen_until_ms
@@ -53,12 +57,12 @@ impl World {
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
-        if self.now_ms.is_multiple_of(SLOT_TABLE_CHECK_INTERVAL_MS) {
-            self.check_one_owner_per_epoch();
+        if self.now_ms.is_multiple_of(COVERAGE_INTERVAL_MS) {
             self.record_coverage();
         }
+        let served: Vec<SlotBits> = (0..self.hosts.len()).map(|host| self.record_served_slots(host)).collect();
         for slot in 0..self.options.slots {
-            self.check_slot_served_by_one_node(slot);
+            self.check_slot_served_by_one_node(slot, &served);
         }
     }
 
@@ -121,63 +125,59 @@ impl World {
             .map_or_else(|| self.fail(&format!("no node executes slot {slot}")), |(_, node)| node)
     }
 
-    /// Adds new failovers to the history. A failover is recognised by the new owner's provisional claim.
-    fn note_failovers(&mut self) {
-        let mut taken = Vec::new();
-        for (_, node) in self.nodes() {
-            let table = node.coordinator().table();
-            let is_taken = |slot: &u16| table.owner(*slot) == Some(node.identity) && table.is_provisional(*slot);
-            taken.extend((0..self.options.slots).filter(is_taken).map(|slot| (slot, table.epoch(slot), node.identity)));
+    /// Checks that no epoch of a slot has two owners. Adds new failovers to the history: they are recognised by the new
+    /// owner's provisional claim.
+    fn check_table_if_changed(&mut self, host: usize) {
+        let (Some(node), now) = (&self.hosts[host].node, self.now()) else { return };
+        let table = node.coordinator().table();
+        if self.checks.table_digests.insert(node.identity, table.digest()) == Some(table.digest()) {
+            return;
         }
-        for failover in taken {
-            if self.checks.taken.insert(failover) {
-                self.history.note_failover(failover.0, self.now());
-            }
-        }
-    }
-
-    fn check_one_owner_per_epoch(&mut self) {
-        let mut owned = Vec::new();
-        for node in self.hosts.iter().filter_map(|host| host.node.as_ref()).filter(|node| node.is_joined) {
-            let table = node.coordinator().table();
-            for slot in 0..self.options.slots {
-                if let Some(owner) = table.owner(slot) {
-                    owned.push((slot, table.epoch(slot), owner));
-                }
-            }
-        }
-        for (slot, epoch, owner) in owned {
+        let mut failed =
+            node.view.members.values().filter(|member| !member.may_serve()).map(|member| member.info.lagging);
+        self.faults.has_lagging_survivor |=
+            self.faults.has_cut && failed.any(|lagging| lagging.with(node.identity.id) == lagging);
+        for slot in 0..self.options.slots {
+            let (Some(owner), epoch) = (table.owner(slot), table.epoch(slot)) else { continue };
             let before = *self.checks.firm.entry((slot, epoch)).or_insert(owner);
             if before != owner {
                 self.fail(&format!("slot {slot} has two owners in epoch {epoch}: {before:?} and {owner:?}"));
             }
+            if owner == node.identity && table.is_provisional(slot) && self.checks.taken.insert((slot, epoch, owner)) {
+                self.history.note_failover(slot, now);
+            }
         }
     }
 
-    fn check_slot_served_by_one_node(&mut self, slot: u16) {
-        let executes = |(host, node): &(usize, &SimNode)| {
-            self.switch_to_host(*host);
-            self.is_running(*host) && node.serves_slot(slot)
-        };
-        let nodes: Vec<&SimNode> = self.nodes().filter(executes).map(|(_, node)| node).collect();
-        let sees_rival = |node: &&SimNode| {
-            nodes.iter().any(|rival| rival.identity != node.identity && node.view.is_alive(&rival.identity))
-        };
-        let is_connected = |node: &&SimNode| {
-            node.view.has_quorum() && self.host_without_coordinator_messages != Some(self.host_by_node[&node.identity])
-        };
-        let rivals = nodes.iter().copied().filter(sees_rival).filter(is_connected).count();
-        let executors: Vec<Identity> = nodes.iter().map(|node| node.identity).collect();
-        executors.iter().for_each(|node| self.faults.record_slot_served_by(slot, *node, self.now_ms));
-        self.reached.extend((executors.len() > 1).then_some(CoveragePoint::TwoOwners));
-        if rivals < 2 {
-            self.checks.last_undisputed_ms.insert(slot, self.now_ms);
+    /// Records and returns the slots whose commands the host executes now.
+    fn record_served_slots(&mut self, host: usize) -> SlotBits {
+        let Some(node) = self.hosts[host].node.as_ref().filter(|_| self.is_running(host)) else { return 0 };
+        let slots = (0..self.options.slots).filter(|slot| node.serves_slot(*slot)).map(|slot| 1 << slot).sum();
+        self.faults.record_slots_served_by(slots, node.identity, self.now_ms);
+        slots
+    }
+
+    /// `served` has the slots that each host executes.
+    fn check_slot_served_by_one_node(&mut self, slot: u16, served: &[SlotBits]) {
+        let executors = served.iter().filter(|slots| *slots >> slot & 1 == 1).count();
+        let mut rivals = Vec::new();
+        if executors > 1 {
+            self.reached.insert(CoveragePoint::TwoOwners);
+            let nodes = || self.nodes().filter(|(host, _)| served[*host] >> slot & 1 == 1);
+            let is_rival = |(host, node): &(usize, &SimNode)| {
+                let is_connected = node.view.has_quorum() && self.host_without_coordinator_messages != Some(*host);
+                is_connected && nodes().any(|(other, rival)| other != *host && node.view.is_alive(&rival.identity))
+            };
+            rivals.extend(nodes().filter(is_rival).map(|(_, node)| node.identity));
         }
-        let is_lasting = self.now_ms - self.checks.last_undisputed_ms[&slot] > TWO_WRITERS_MAX_MS;
-        if is_lasting || executors.len() > 1 && self.is_strict {
-            self.fail(&format!("slot {slot} is executed by {executors:?}"));
+        let disputed_since_ms = self.checks.disputed_since_ms.remove(&slot).unwrap_or(self.now_ms);
+        if rivals.len() > 1 {
+            self.checks.disputed_since_ms.insert(slot, disputed_since_ms);
         }
-        if !executors.is_empty() || !self.is_strict {
+        if self.now_ms - disputed_since_ms > TWO_WRITERS_MAX_MS || executors > 1 && self.is_strict {
+            self.fail(&format!("slot {slot} is executed by {executors} nodes, among them {rivals:?}"));
+        }
+        if executors > 0 || !self.is_strict {
             self.checks.unserved_since_ms.remove(&slot);
             return;
         }
@@ -189,7 +189,7 @@ impl World {
     }
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = (usize, &SimNode)> {
-        self.hosts.iter().enumerate().filter_map(|(host, at)| at.node.as_ref().map(|node| (host, node)))
+        self.hosts.iter().enumerate().filter_map(|(host, at)| at.node.as_deref().map(|node| (host, node)))
     }
 
     /// Why the cluster has not settled yet. `None`: it has.
@@ -262,6 +262,13 @@ impl World {
     /// Checks that replicas have the same data as their owners, that no other node has any, and that no deadline is too
     /// late. The cluster must have settled, and the clients must be stopped.
     pub(in crate::clusters) fn check_replica_contents(&mut self) {
+        // A dropped replica keeps its data until its probation is over.
+        let is_on_probation =
+            |world: &Self| world.nodes().any(|(_, node)| !node.replication.unreachable_peers().is_empty());
+        if is_on_probation(self) {
+            self.run_while(PROBATION_MAX_MS, is_on_probation);
+            self.settle(PROBATION_MAX_MS);
+        }
         self.run_while(LEFTOVER_DATA_MAX_MS, |world| world.find_leftover_slot_data().is_some());
         if let Some((slot, host)) = self.find_leftover_slot_data() {
             let held = self.hosts[host].node.as_ref().map(|node| node.slot_state(slot));

@@ -284,7 +284,7 @@ impl ModelStorage {
                 self.value = self.value.filter(|_| rejoin.as_ref().is_some_and(|rejoin| !rejoin.1));
                 self.has_old &= rejoin.is_some();
                 self.events.extend(rejoin.map(|rejoin| Event::Admitted(rejoin.2)));
-                self.list = ChangeList { history, at, complete_from: at.seq, changes: Vec::new() };
+                self.list = ChangeList { history, at, complete_from: at.seq, ..ChangeList::default() };
                 (self.data, self.is_listed, self.epoch_min) = (Data::Part, false, self.epoch_min.min(at.epoch));
                 self.links.clear();
                 return None;

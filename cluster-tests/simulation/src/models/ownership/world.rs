@@ -221,6 +221,7 @@ impl World {
             policy: config.policy,
             has_departed: false,
             witnesses: &self.nodes[at].witnesses.clone(),
+            is_lagging: false,
             is_planned_owner: self.planned_holders(config, at)[0] == me,
             is_whole_database: config.is_whole_database,
             held: StorageAtTime(&self.nodes[at].storage, now).local_data_state(0),
@@ -271,7 +272,7 @@ impl World {
                     self.faulty |= NodeSet::from(is_timer) << index(slow);
                     continue;
                 }
-                Output::Wake(_) => continue,
+                Output::Wake(_) | Output::Undone(_) => continue,
             };
             self.send(at, to, Packet::Message(message));
         }

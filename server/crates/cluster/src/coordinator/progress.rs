@@ -112,6 +112,8 @@ pub struct Failovers {
     pub unproven: u64,
     /// Slots that this node gave up because another claim was better.
     pub lost: u64,
+    /// The acknowledged writes of other owners that have given a slot up to this node.
+    pub undone_writes: u64,
 }
 
 impl Failovers {

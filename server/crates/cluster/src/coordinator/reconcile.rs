@@ -43,7 +43,7 @@ pub(super) struct ReconcileState {
     /// How many handoffs may begin per tick. Recomputed at `handoff_budget_due_ms`.
     handoffs_max: usize,
     handoff_budget_due_ms: u64,
-    /// Living members that this node cannot reach although others can.
+    /// Living members that this node cannot reach, or not fast enough for its writes.
     unreachable: BTreeSet<Identity>,
     /// When survivors without a quorum start to make replicas, unless the members change before.
     replicate_without_quorum_at_ms: u64,
@@ -348,7 +348,7 @@ impl Coordinator {
         self.reconcile.copies_without_quorum
     }
 
-    fn is_unreachable(&self, member: &Identity) -> bool {
+    pub(super) fn is_unreachable(&self, member: &Identity) -> bool {
         self.reconcile.unreachable.contains(member)
     }
 

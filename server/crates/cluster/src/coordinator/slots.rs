@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_protocol::bus::identity::Identity;
+use rondache_protocol::bus::{changes::ChangeList, identity::Identity};
 
 use super::{
     Coordinator, Io,
@@ -16,8 +16,8 @@ use crate::{
     table::{Row, exchange::BATCH_ROWS_MAX},
 };
 
-/// How many slots each tick checks in round-robin order, so that every slot is checked every few seconds.
-const SLOTS_CHECKED_PER_TICK: u16 = 64;
+/// Each tick checks some slots in round-robin order, so that every slot is checked within this many ticks.
+const TICKS_PER_CHECK_OF_ALL_SLOTS: u16 = 256;
 
 /// The protocol state of all slots, with their timers and unsent messages.
 #[derive(Debug, Default)]
@@ -101,6 +101,7 @@ impl Coordinator {
             has_departed: self.has_departed,
             witnesses: &self.thaw.witnesses,
             is_planned_owner: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),
+            is_lagging: self.view.get(&before.owner).is_some_and(|owner| owner.info.lagging.contains(self.me.id)),
             is_whole_database: self.settings.whole_slots.contains(&slot),
             held: io.storage.local_data_state(slot),
         };
@@ -162,6 +163,7 @@ impl Coordinator {
                 self.slots.changed.insert(slot);
                 return;
             }
+            Output::Undone(writes) => return self.failovers.undone_writes += writes,
             Output::Avoid(node) => return self.reconcile.pause(node, io.now_ms + self.settings.peer_pause_ms),
             Output::Wake(ms) => {
                 let due_ms = io.now_ms + u64::from(ms);
@@ -180,7 +182,11 @@ impl Coordinator {
 
     pub(super) fn on_slot_message(&mut self, io: &mut Io<'_>, from: Identity, message: Message) {
         let slot = message.row().slot;
-        let is_taken_in = message.changes().is_some() && slot < self.settings.slots && self.owns(slot);
+        // A replica that cannot keep up is not admitted again for now, or it would never leave the row.
+        let is_put_off =
+            |list: &ChangeList| self.is_unreachable(&from) && message.row().owner != from && !list.is_without_data();
+        let is_taken_in =
+            message.changes().is_some_and(|list| !is_put_off(list)) && slot < self.settings.slots && self.owns(slot);
         let mine = is_taken_in.then(|| io.storage.change_list(slot, usize::MAX)).flatten();
         self.apply_slot_input(io, slot, Input::Message(from, message, mine));
     }
@@ -217,7 +223,7 @@ impl Coordinator {
                 self.apply_slot_input(io, slot, Input::Timer(ms));
             }
         }
-        for _ in 0..SLOTS_CHECKED_PER_TICK.min(self.settings.slots) {
+        for _ in 0..self.settings.slots.div_ceil(TICKS_PER_CHECK_OF_ALL_SLOTS) {
             self.slots.check_cursor = (self.slots.check_cursor + 1) % self.settings.slots;
             if !self.owns(self.slots.check_cursor) {
                 self.apply_slot_input(io, self.slots.check_cursor, Input::Timer(0));

@@ -69,6 +69,8 @@ pub(super) struct DirectoryState {
     pub(super) infos: BTreeMap<NodeId, MemberInfo>,
     pub(super) refusals: RefusedConnectionReports,
     pub(super) reported_deaths: ReportedDeaths,
+    /// The highest version of this node's own info that another member has sent, with its generation.
+    pub(super) own_version_heard: Option<(u64, u32)>,
     /// Set when an info was added or replaced.
     pub(super) has_changed: bool,
     /// Members that were reported to refuse connections. `Membership::process_pending_events` drains this list.
@@ -83,6 +85,7 @@ impl Directory {
             infos: BTreeMap::new(),
             refusals: RefusedConnectionReports::default(),
             reported_deaths: ReportedDeaths::default(),
+            own_version_heard: None,
             has_changed: false,
             refusing: Vec::new(),
         })))
@@ -98,6 +101,7 @@ impl DirectoryState {
     pub(super) fn insert_if_newer(&mut self, info: &MemberInfo) -> bool {
         let freshness = |info: &MemberInfo| (info.identity.generation, info.version);
         let id = info.identity.id;
+        self.own_version_heard = self.own_version_heard.max((id == self.me).then(|| freshness(info)));
         if id == self.me || self.infos.get(&id).is_some_and(|known| freshness(known) >= freshness(info)) {
             return false;
         }

@@ -140,8 +140,13 @@ impl Membership {
         self.process_pending_events();
     }
 
-    /// Adds a node that joins the cluster through this node, and gossips its info.
-    pub fn on_joiner(&mut self, now_ms: u64, info: MemberInfo) {
+    /// Adds a node that joins the cluster through this node, and gossips its info. Returns `false` if this node has
+    /// left, or its cluster has begun to stop. The new member would get no keys then, and keep the others from saving
+    /// theirs.
+    pub fn on_joiner(&mut self, now_ms: u64, info: MemberInfo) -> bool {
+        if self.departure_ticks.is_some() || self.me.is_leaving && self.view().has_begun_to_stop() {
+            return false;
+        }
         self.advance_clock(now_ms);
         if check_name_lengths(&info).is_ok() {
             self.broadcast(&GossipItem::Info(info.clone()));
@@ -149,6 +154,7 @@ impl Membership {
             self.gossip_now();
         }
         self.process_pending_events();
+        true
     }
 
     /// Handles the payload of a gossip datagram that [`seal`] has decrypted.
@@ -306,6 +312,14 @@ impl Membership {
             for notification in std::mem::take(&mut self.runtime.notifications) {
                 self.on_notification(notification);
             }
+        }
+        // A member that forgets this node just as it returns marks it as having left, under a higher version.
+        if let Some((generation, version)) = self.directory.with(|known| known.own_version_heard.take())
+            && generation == self.me.identity.generation
+            && version > self.me.version
+        {
+            (self.me.version, self.is_stale) = (version.saturating_add(1), true);
+            self.broadcast(&GossipItem::Info(self.me.clone()));
         }
         if self.states.take_changed() {
             self.is_stale = true;

@@ -53,6 +53,22 @@ fn only_other_member_is_dead_as_soon_as_its_address_refuses() {
 }
 
 #[test]
+fn node_refutes_a_report_that_it_has_left() {
+    let (mut node, left) = (single_node_membership(1), MemberInfo { is_leaving: true, version: 9, ..info(1, 1) });
+    node.on_exchange(0, info(2, 1).identity, Exchange::Entries { entries: vec![live_record(left)], wanted: vec![] });
+    assert_eq!((node.me().version, node.me().is_leaving), (10, false));
+}
+
+#[test]
+fn cluster_that_has_begun_to_stop_admits_no_node() {
+    let mut node = single_node_membership(1);
+    assert!(node.on_joiner(0, info(2, 1)));
+    node.update_own_info(1, |me| me.is_leaving = true);
+    assert!(node.on_joiner(2, MemberInfo { is_leaving: true, version: 2, ..info(2, 1) }), "a member stays");
+    assert!(!node.on_joiner(3, info(3, 1)));
+}
+
+#[test]
 fn restarted_node_replaces_its_earlier_run_at_once() {
     let mut node = single_node_membership(1);
     let (old, new) = (info(2, 1), info(2, 2));

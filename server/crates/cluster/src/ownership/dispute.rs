@@ -185,6 +185,8 @@ impl Step<'_> {
             }
         } else if is_rival && !has_yielded && dispute_rank(row, &theirs, mine) > dispute_rank(self.row, mine, &theirs) {
             return self.begin_dispute(row.clone());
+        } else if is_rival {
+            self.out.push(Output::Undone(theirs.writes_missing_from(mine).saturating_sub(theirs.unconfirmed)));
         }
         self.mark_out_of_sync(from);
         if !self.merge_changes(from, &theirs, mine) {
@@ -228,6 +230,7 @@ impl Step<'_> {
 /// did not start empty, more client writes, a later client write, has owned the slot longer.
 fn dispute_rank(row: &Row, changes: &ChangeList, other: &ChangeList) -> impl Ord + use<> {
     let ages_ms =
-        || changes.changes_missing_from(other).filter(|change| change.kind != Kind::Lapse).map(|change| change.age_ms);
-    (row.claim.firm, !row.claim.is_empty, ages_ms().count(), Reverse((ages_ms().min(), row.claim.provisional)))
+        changes.changes_missing_from(other).filter(|change| change.kind != Kind::Lapse).map(|change| change.age_ms);
+    let writes = changes.writes_missing_from(other);
+    (row.claim.firm, !row.claim.is_empty, writes, Reverse((ages_ms.min(), row.claim.provisional)))
 }

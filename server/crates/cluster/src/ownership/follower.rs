@@ -10,7 +10,7 @@ use rondache_protocol::bus::identity::Identity;
 use super::{ANSWER_TIMEOUT_MS, Output, PartitionPolicy, Role, Step, WHOLE_DATABASE_WAIT_MS};
 use crate::{
     member::Standing,
-    proof::Verdict,
+    proof::{StalenessReason, Verdict},
     storage::{Data, EpochStartData, HeldData, Order},
     table::{Claim, Row, epoch_counter},
 };
@@ -33,8 +33,8 @@ impl Step<'_> {
         let (known, me) = (self.row.claim, self.context.me);
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
         let has_data = self.data.is_some_and(|data| self.is_failover_candidate(&me, data));
-        let start =
-            if self.slot.lacks_proof { self.context.start_mode_for_unproven_data() } else { EpochStartData::Failover };
+        let may_be_old = self.slot.lacks_proof || self.context.is_lagging;
+        let start = if may_be_old { self.context.start_mode_for_unproven_data() } else { EpochStartData::Failover };
         (begins_empty && has_data && start != EpochStartData::Empty && self.may_fail_over()).then_some(start)
     }
 
@@ -155,8 +155,11 @@ impl Step<'_> {
         let place = |node: &Identity| self.row.holders().position(|holder| holder == node);
         let best = candidates.max_by_key(|(node, held)| (is_in_sync(node, held), held.at.seq, Reverse(place(node))));
         let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_TIMEOUT_MS;
-        let may_go_on = has_heard_enough && (is_in_sync(&me, &mine) || !self.must_wait_for_missing_holder(false));
-        match best.map(|(best, _)| (best == me && may_go_on, self.freshness_verdict())) {
+        let is_lagging = self.context.is_lagging;
+        let may_go_on =
+            has_heard_enough && (is_in_sync(&me, &mine) && !is_lagging || !self.must_wait_for_missing_holder(false));
+        let verdict = if is_lagging { Verdict::Flush(StalenessReason::ServedSince) } else { self.freshness_verdict() };
+        match best.map(|(best, _)| (best == me && may_go_on, verdict)) {
             Some((true, Verdict::Flush(_))) => self.fail_over(Vec::new(), self.context.start_mode_for_unproven_data()),
             Some((true, Verdict::Serve(_))) => {
                 let is_same = |node: &Identity| {

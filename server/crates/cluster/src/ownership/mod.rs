@@ -97,6 +97,8 @@ pub struct Context<'a> {
     pub witnesses: &'a Witnesses,
     /// Whether this node is the planned owner, which starts the slot empty if no holder is left.
     pub is_planned_owner: bool,
+    /// Whether the row's owner has said that this node lags, and that writes may go on without it.
+    pub is_lagging: bool,
     /// Whether the slot holds a whole database.
     pub is_whole_database: bool,
     /// The state of this node's data of the slot. `None`: the slot's shard is busy.
@@ -210,6 +212,8 @@ pub enum Output {
     Wake(u32),
     /// The node is slow. Pause new replicas and handoffs to it.
     Avoid(Identity),
+    /// Report that this many acknowledged writes of a rival owner are undone.
+    Undone(u64),
 }
 
 /// The state of a slot on one node, besides its row.
@@ -570,6 +574,7 @@ mod tests {
             has_departed: false,
             witnesses: &Witnesses::default(),
             is_planned_owner: false,
+            is_lagging: false,
             is_whole_database: false,
             held: Some(HeldData::default()),
         };

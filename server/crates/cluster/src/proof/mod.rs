@@ -91,8 +91,7 @@ pub enum FreshnessEvidence<'a> {
         have_all_parked: bool,
         /// Whether the node has no quorum, and a member that seems dead may just be frozen or unreachable.
         is_cut_off: bool,
-        /// Whether some of the node's data may be old: it has not checked all its slots since a freeze, or it is still
-        /// deleting outdated keys.
+        /// Whether some of the node's data may be old: it has not checked all its slots since a freeze.
         awaits_proof: bool,
     },
     /// The data is in a file, or was loaded from one.
@@ -168,11 +167,11 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
             let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
             // A member that was frozen at the same time may have missed a takeover as well. So require a reply from a
-            // member that was not frozen, unless all members have replied or writes need a quorum.
-            let is_gap_covered = known_before.iter().all(has_answered)
-                || known_before
-                    .iter()
-                    .any(|node| has_answered(node) && (writes_need_quorum || !also_frozen.contains(node)));
+            // member that was not frozen, unless no takeover was possible without the former members that have replied.
+            let witnesses = || known_before.iter().filter(|node| has_answered(node));
+            let silent = known_before.len() - witnesses().count();
+            let needed_to_take_over = if writes_need_quorum { context.quorum } else { 1 };
+            let is_gap_covered = witnesses().any(|node| silent < needed_to_take_over || !also_frozen.contains(node));
             let is_late = |node| !has_answered(node) && !has_ended(node);
             let expects_late_thaw = may_wait && !also_frozen.is_empty() && known_before.iter().any(is_late);
             match is_in_sync {

@@ -1,4 +1,5 @@
-//! Conditions for a write: a quorum (`partition-policy`), and replicas that acknowledge it (`write-acks`).
+//! Conditions for a write: a quorum (`partition-policy`), replicas that acknowledge it (`write-acks`), and no
+//! replica that is far behind.
 
 use std::ops::Range;
 
@@ -35,7 +36,10 @@ fn too_few_replicas_error(in_sync: usize, wanted: usize) -> CommandError {
 
 /// Whether a write may be refused, or may have to wait for replicas.
 pub(super) fn writes_need_replication_checks(node: &Node, settings: &Settings) -> bool {
-    settings.cluster.write_acks > 0 || !node.cluster.may_write() || node.memory.has_replica_out_of_memory()
+    settings.cluster.write_acks > 0
+        || !node.cluster.may_write()
+        || node.memory.has_replica_out_of_memory()
+        || node.cluster.awaited.has_lagging_replica()
 }
 
 impl Executor<'_, '_> {
@@ -120,15 +124,17 @@ impl Executor<'_, '_> {
     #[cold]
     pub(super) fn hold_flush_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
-        if wanted == 0 && !invalidates {
-            return;
-        }
-        let mut slots = Vec::new();
+        let (mut listed, mut lagging) = (Vec::new(), Vec::new());
         self.ks.for_each_served_slot(|shard, slot| {
-            slots.push((WrittenSlot { slot, at: shard.position(slot) }, shard.listed_replica_stream_positions(slot)));
+            let written = WrittenSlot { slot, at: shard.position(slot) };
+            listed.push((written, shard.listed_replica_stream_positions(slot)));
+            lagging.push((written, shard.lagging_stream_positions(slot)));
         });
-        let slots = slots.into_iter().filter(|(_, replicas)| wanted > 0 || !replicas.is_empty());
-        self.scratch.unacked.append(&mut UnackedWrite::group_by_replicas(slots, wanted.max(1), &reply, nth));
+        listed.retain(|(_, replicas)| wanted > 0 || invalidates && !replicas.is_empty());
+        lagging.retain(|(_, replicas)| !replicas.is_empty());
+        let group = |slots: Vec<_>| UnackedWrite::group_by_replicas(slots.into_iter(), wanted.max(1), &reply, nth);
+        self.scratch.unacked.extend(group(listed));
+        self.scratch.unacked.extend(group(lagging).into_iter().map(UnackedWrite::for_lagging_replicas));
     }
 
     /// Returns and resets the flag that the last command has deleted or replaced a shielded key. If `true`, the reply
@@ -156,7 +162,7 @@ impl Executor<'_, '_> {
         writes: impl IntoIterator<Item = (Database, &'static CommandSpec, &'a Args<'a>)>,
         invalidates: bool,
     ) {
-        if self.settings.cluster.write_acks == 0 && !invalidates {
+        if self.settings.cluster.write_acks == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica() {
             return;
         }
         let mut written = SlotSet::default();
@@ -179,18 +185,24 @@ impl Executor<'_, '_> {
         let wanted = self.settings.cluster.write_acks;
         let nth = self.served.map(|served| served.nth);
         let unacked = &mut self.scratch.unacked;
-        self.ks.drain_written_slots(|written, replicas| {
-            if wanted > 0 || invalidates && !replicas.is_empty() {
-                unacked.push(UnackedWrite {
-                    written,
-                    others: Vec::new(),
-                    replicas,
-                    wanted: wanted.max(1),
-                    reply: reply.clone(),
-                    nth,
-                    is_lost: false,
-                    is_optional: wanted == 0,
-                });
+        self.ks.drain_written_slots(|shard, written| {
+            let waiting_for = |replicas| UnackedWrite {
+                written,
+                others: Vec::new(),
+                replicas,
+                wanted: wanted.max(1),
+                reply: reply.clone(),
+                nth,
+                is_lost: false,
+                is_optional: wanted == 0,
+            };
+            let (listed, lagging) =
+                (shard.listed_replica_stream_positions(written.slot), shard.lagging_stream_positions(written.slot));
+            if wanted > 0 || invalidates && !listed.is_empty() {
+                unacked.push(waiting_for(listed));
+            }
+            if !lagging.is_empty() {
+                unacked.push(waiting_for(lagging).for_lagging_replicas());
             }
         });
     }

@@ -110,7 +110,8 @@ pub(crate) struct BatchConditions {
     pub(crate) caller: Caller,
     /// Whether the node has ever had other members, so that each slot has an owner.
     pub(crate) is_clustered: bool,
-    /// Whether writes need further checks: `write-acks` is set, the node lacks a required quorum, or a replica is full.
+    /// Whether writes need further checks: `write-acks` is set, the node lacks a required quorum, or a replica is full
+    /// or far behind.
     pub(crate) guards_writes: bool,
     /// Whether reads may run on this node's replicas (`read-from`).
     pub(crate) reads_replicas: bool,

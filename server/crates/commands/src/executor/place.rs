@@ -14,7 +14,7 @@ use rondache_request::{
 use rondache_store::scan::SlotCursor;
 
 use super::execute::{Executor, PreparedCommand};
-use crate::handlers::{generic, server::info};
+use crate::handlers::generic;
 
 /// The error for keys in several slots. It begins with Redis Cluster's text, which clients check.
 pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
@@ -155,7 +155,6 @@ impl Executor<'_, '_> {
                     ExecutionTarget::Here
                 }
             }
-            Spread::AllNodes(Merge::Keyspace) if !info::includes_keyspace_section(args) => ExecutionTarget::Here,
             Spread::AllNodes(merge) => ExecutionTarget::Everywhere(merge),
             Spread::AllSlots(merge) => ExecutionTarget::AllSlots(merge),
             Spread::Cursor => self.route_to_slot(SlotCursor::parse(args.get(1)).slot, false),
@@ -204,10 +203,7 @@ impl Executor<'_, '_> {
         if !spec.single_key && split_of(spec, args).is_none() && slots_of(db, spec, args, |_| {}) == Slots::Many {
             return Err(CROSS_SLOT);
         }
-        // `may_walk` excludes INFO, so that INFO is allowed. It normally asks all nodes, but in a transaction it
-        // reports only on the executing node.
-        let may_walk = spec.flags.contains(Flags::WHOLE_KEYSPACE) && spec.spread != Spread::AllNodes(Merge::Keyspace);
-        if may_walk && self.route_keyspace_command(db, spec, args)?.is_some() {
+        if spec.flags.contains(Flags::WHOLE_KEYSPACE) && self.route_keyspace_command(db, spec, args)?.is_some() {
             return Err(CommandError::err(format_args!(
                 "{} is not allowed in a transaction in a cluster: it concerns every node",
                 spec.name.to_ascii_uppercase()

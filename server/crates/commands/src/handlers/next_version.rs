@@ -1,4 +1,4 @@
-//! Simulates a later release in the tests of upgrades: it speaks cluster version 3, which has an effect of its own.
+//! Simulates a later release in the tests of upgrades: it speaks cluster version 4, which has an effect of its own.
 //! `Control::Next` is its message, and `next-setting` its setting.
 
 use std::sync::Once;
@@ -22,6 +22,6 @@ pub(super) fn record_next_version_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>)
 pub fn command_index_of_effect(name: &[u8], settings: &Settings) -> Option<u16> {
     static FIRST_ARRIVAL_LOGGED: Once = Once::new();
     let name = name.strip_suffix(b"2").filter(|_| settings.cluster.versions.1 > VERSIONS.1)?;
-    FIRST_ARRIVAL_LOGGED.call_once(|| tracing::info!("an effect of version 3 has arrived"));
+    FIRST_ARRIVAL_LOGGED.call_once(|| tracing::info!("an effect of version 4 has arrived"));
     command::lookup(name)
 }

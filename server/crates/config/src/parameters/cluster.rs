@@ -56,7 +56,9 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| i64::from(s.cluster.is_new),
         |s, on| s.cluster.is_new = on != 0,
         "Forgets the cluster that this node was in, which is saved in a file in `dir`. Without this option the node \
-         returns to that cluster, and starts it again if no other member can be reached. Use it for one start only.",
+         returns to that cluster, and starts it again if no other member can be reached. With it, a seed that finds no \
+         cluster also founds one although `expect-nodes` is not reached, or most seeds are silent. Use it for one start \
+         only.",
     )
     .startup_only(),
     Parameter::text(
@@ -308,5 +310,5 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     )
     .cluster_wide(),
     #[cfg(feature = "next-version")]
-    Parameter::number("next-setting", ValueFormat::integer_at_least(0), |_| 0, |_, _| {}, "Only version 3 has this.").cluster_wide().since_cluster_version(3),
+    Parameter::number("next-setting", ValueFormat::integer_at_least(0), |_| 0, |_, _| {}, "Only version 4 has this.").cluster_wide().since_cluster_version(4),
 ];

@@ -119,7 +119,7 @@ impl Parameter {
         self
     }
 
-    #[cfg_attr(not(feature = "next-version"), expect(dead_code, reason = "no setting is newer than version 2 yet"))]
+    #[cfg_attr(not(feature = "next-version"), expect(dead_code, reason = "no setting is newer than version 3 yet"))]
     const fn since_cluster_version(mut self, version: u16) -> Self {
         self.since = version;
         self

@@ -8,10 +8,10 @@ use std::{
 use rondache_config::shield::show_prefix;
 use rondache_peers::{catalog::Catalog, status};
 use rondache_status::{
-    ClusterStatus, HitsAndMisses, MemberState,
+    ClusterStatus, HitsAndMisses, KeysByDatabase, MemberState,
     problems::{Problem, problem},
 };
-use rondache_store::{SHARDS, shield::rules::Rule};
+use rondache_store::{DATABASES, SHARDS, databases::DbSize, shield::rules::Rule};
 use rondache_system::clock;
 
 use super::Node;
@@ -26,6 +26,8 @@ pub struct KeyCounts {
     pub owned: u64,
     /// Keys in slots that the node replicates.
     pub copied: u64,
+    /// The keys in `owned`, by database.
+    pub by_database: KeysByDatabase,
 }
 
 impl Node {
@@ -84,16 +86,16 @@ impl Node {
 
     fn try_count_keys(&self) -> Option<KeyCounts> {
         let deadline = Instant::now() + COUNT_LOCK_TIMEOUT;
-        let mut counts = KeyCounts::default();
+        let (mut sizes, mut all) = ([DbSize::default(); DATABASES], 0);
         for shard in 0..SHARDS {
             let shard = self.store.lock_until(shard, deadline)?;
-            for db in (0..shard.db_count()).filter_map(|db| shard.db(db)) {
-                let owned = db.len_in_slots(shard.served_slots());
-                counts.owned += owned as u64;
-                counts.copied += (db.table.len() - owned) as u64;
+            for (at, db) in (0..shard.db_count()).filter_map(|at| Some((at, shard.db(at)?))) {
+                sizes[at].add(db, shard.served_slots());
+                all += db.table.len() as u64;
             }
         }
-        Some(counts)
+        let owned = sizes.iter().map(|size| size.keys as u64).sum();
+        Some(KeyCounts { owned, copied: all - owned, by_database: sizes.map(DbSize::key_counts) })
     }
 
     /// Whether the node should get requests: it has the catalog and its share of the data, may write, and is not
@@ -102,6 +104,7 @@ impl Node {
     pub fn is_ready(&self) -> bool {
         !self.shutdown.is_cancelled()
             && self.progress.stall_duration().is_none()
+            && !self.is_withdrawn()
             && !self.cluster.control.is_leaving()
             && self.cluster.may_write()
             && self.cluster.catalog.read(Catalog::is_initialized)

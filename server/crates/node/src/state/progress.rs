@@ -1,4 +1,4 @@
-//! Detects workers that make no progress.
+//! Detects workers that make no progress, and a process that keeps being held up.
 //!
 //! ```text
 //! worker 0 … n ── beats, commands ──► Progress ◄── looks ── StallWatch, on the cluster thread
@@ -7,11 +7,14 @@
 //! command has locked. Gossip has its own thread, and would continue to report a healthy node. So the cluster thread
 //! stops while a worker is stalled. To the other nodes this looks like a frozen process, and they fail its slots over.
 //! When the worker continues, the frozen-node guard prevents this node from serving slots that it has lost.
+//!
+//! A process that stops again and again, but never for long, would stay a member and hold up every client. It
+//! *withdraws* in the same way, until it has run well for a while. A handoff would need the slow node's own time.
 
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     thread,
     time::Duration,
@@ -19,7 +22,8 @@ use std::{
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-use rondache_peers::routing::guard::HEARTBEAT_INTERVAL_MS;
+use rondache_peers::{problems::ONGOING_PROBLEM_TTL, routing::guard::HEARTBEAT_INTERVAL_MS};
+use rondache_system::clock;
 
 use super::Node;
 use crate::report::stats::WorkerStats;
@@ -28,6 +32,27 @@ use crate::report::stats::WorkerStats;
 /// wait is this long because a command on a big key may take seconds. A failover would cost more than waiting, because
 /// all slots would have to be copied back to the node.
 const STALL_TIMEOUT_FACTOR: u64 = 3;
+
+/// A gap between two heartbeats adds its length beyond this to the node's delay.
+const USUAL_GAP_MS_MAX: u64 = 2 * HEARTBEAT_INTERVAL_MS;
+/// The most that one gap adds, so that a single freeze makes no node slow.
+const DELAY_PER_GAP_MS_MAX: u64 = 800;
+/// A punctual heartbeat takes this much off the delay. The largest delay is gone after 10 s.
+const RECOVERY_PER_BEAT_MS: u64 = 25;
+/// The delays of [`Pace::Slow`] and [`Pace::TooSlow`]. Between the two, all members learn which of them are slow.
+const SLOW_DELAY_MS: u64 = 1_000;
+const DELAY_MS_MAX: u64 = 2_500;
+
+/// How much the process has been held up lately.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// Hardly, or only once.
+    Normal,
+    /// Repeatedly.
+    Slow,
+    /// For most of some seconds.
+    TooSlow,
+}
 
 /// The progress of all workers.
 #[derive(Debug, Default)]
@@ -38,9 +63,40 @@ pub struct WorkerProgress {
     stalled_ms: AtomicU64,
     /// Heartbeats of long-running scripts: see [`WorkerProgress::note_killable_script`].
     script_beats: AtomicU64,
+    /// The time of the last [`WorkerProgress::record_pace`]. 0: there was none.
+    paced_ms: AtomicU64,
+    /// A leaky bucket of the time for which the process was held up.
+    delay_ms: AtomicU64,
+    is_withdrawn: AtomicBool,
 }
 
 impl WorkerProgress {
+    /// Measures how much the process was held up. One thread must call it every [`HEARTBEAT_INTERVAL_MS`].
+    pub fn record_pace(&self, now_ms: u64) {
+        let (before_ms, delay_ms) = (self.paced_ms.swap(now_ms, Relaxed), self.delay_ms.load(Relaxed));
+        let delay_ms = match now_ms.saturating_sub(before_ms + USUAL_GAP_MS_MAX) {
+            late_ms @ 1.. if before_ms > 0 => (delay_ms + late_ms.min(DELAY_PER_GAP_MS_MAX)).min(DELAY_MS_MAX),
+            _ => delay_ms.saturating_sub(RECOVERY_PER_BEAT_MS),
+        };
+        self.delay_ms.store(delay_ms, Relaxed);
+        self.is_withdrawn.fetch_and(delay_ms > 0, Relaxed);
+    }
+
+    /// How much the process has been held up lately.
+    #[must_use]
+    pub fn pace(&self) -> Pace {
+        match self.delay_ms.load(Relaxed) {
+            ..SLOW_DELAY_MS => Pace::Normal,
+            SLOW_DELAY_MS..DELAY_MS_MAX => Pace::Slow,
+            _ => Pace::TooSlow,
+        }
+    }
+
+    /// Makes the node stop gossiping and serving, until it has run well for a while.
+    pub fn withdraw(&self) {
+        self.is_withdrawn.store(true, Relaxed);
+    }
+
     /// Records that a long script still runs, and that operators will be able to kill it. Meanwhile no worker counts as
     /// stalled, because any of them may only be waiting for the script's shards.
     pub fn note_killable_script(&self) {
@@ -51,6 +107,29 @@ impl WorkerProgress {
     #[must_use]
     pub fn stall_duration(&self) -> Option<Duration> {
         Some(self.stalled_ms.load(Relaxed)).filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+}
+
+impl Node {
+    /// Whether the node takes no part in its cluster, because it is too slow. It takes part again in order to leave.
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        self.progress.is_withdrawn.load(Relaxed) && !self.cluster.control.is_leaving() && !self.shutdown.is_cancelled()
+    }
+
+    /// Measures the node's pace. While the node is withdrawn, blocks the calling thread and all its tasks.
+    pub fn block_while_withdrawn(&self) {
+        self.progress.record_pace(clock::boot_ms());
+        while self.is_withdrawn() {
+            self.cluster.problems.raise(
+                ONGOING_PROBLEM_TTL,
+                "this node is much slower than the other members, so it serves nothing and they take its slots"
+                    .to_owned(),
+                "check its machine for swapping and a lack of processor time; it returns when it has run well for 10 s",
+            );
+            thread::sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
+            self.progress.record_pace(clock::boot_ms());
+        }
     }
 }
 

@@ -22,9 +22,6 @@ use super::{Node, timer};
 /// How often a waiting write checks for new replicas.
 const REPLICA_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a reply waits for a best-effort acknowledgement: see `UnackedWrite::is_optional`.
-const OPTIONAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// For each replica of a slot: its replication stream, and the position that it must acknowledge to have the write.
 type ReplicaAckTargets = Vec<(Arc<Outgoing>, u64)>;
 
@@ -45,7 +42,7 @@ pub struct UnackedWrite {
     pub nth: Option<usize>,
     /// Whether this node has lost one of the slots without handing it off. Then no replica will confirm the write.
     pub is_lost: bool,
-    /// Whether the client gets its reply even if no replica confirms the write in time.
+    /// Whether the client gets its reply even if the replicas are dropped, or do not confirm the write in time.
     pub is_optional: bool,
 }
 
@@ -64,6 +61,12 @@ impl UnackedWrite {
             |(outgoing, position): &&(Arc<Outgoing>, u64)| slots().all(|at| outgoing.is_applied(at.slot, *position));
         self.replicas.iter().filter(has_all).count() >= self.wanted
             && slots().all(|written| node.store.changes().try_confirm_write(*written))
+    }
+
+    /// Makes the write wait for all of its replicas, but only as long as they are replicas.
+    #[must_use]
+    pub fn for_lagging_replicas(self) -> Self {
+        Self { wanted: self.replicas.len(), is_optional: true, ..self }
     }
 
     /// Splits a write that spans many slots into groups of slots with the same replicas. Each group then needs only one
@@ -118,7 +121,10 @@ impl UnackedWrite {
     ///   more.
     fn refresh_replicas(mut self, node: &Node) -> Vec<Self> {
         if self.is_optional {
-            return vec![self];
+            let slot = self.written.slot;
+            node.store.with_slot_control(slot, |control| self.replicas.retain(|(to, _)| control.is_replicated_by(to)));
+            self.wanted = self.wanted.min(self.replicas.len());
+            return Vec::from_iter((self.wanted > 0).then_some(self));
         }
         let mut slots = Vec::new();
         for written in std::iter::once(&self.written).chain(&self.others) {
@@ -150,8 +156,7 @@ pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>,
     if unacked.is_empty() {
         return;
     }
-    let is_optional = unacked.iter().all(|write| write.is_optional);
-    let deadline = timer::now() + if is_optional { patience.min(OPTIONAL_ACK_TIMEOUT) } else { patience };
+    let deadline = timer::now() + patience;
     let mut lost = Vec::new();
     loop {
         tokio::select! {

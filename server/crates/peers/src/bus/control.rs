@@ -96,10 +96,13 @@ pub struct ClusterDescription {
     /// The answering member first. All other live members are listed too if the asker is outside the cluster and uses
     /// this member as a seed.
     pub members: Vec<MemberInfo>,
-    /// How many members count for the cluster's quorum.
+    /// How many members count for the cluster's quorum. 0 if it refuses writes for lack of one: it could not take another
+    /// cluster's deletions, so it must not win a merge.
     pub(crate) counted: usize,
-    /// When the cluster's oldest live member started (Unix time in ms).
-    pub(crate) since_ms: u64,
+    /// The cluster's oldest live member.
+    pub(crate) oldest: Identity,
+    /// The processes that have missed a stop of this cluster. Those that still run are another cluster, which yields.
+    pub(crate) missed_stop: Vec<Identity>,
     /// The other clusters that the answering member has found among its seeds.
     pub(crate) at_seeds: Vec<ClusterId>,
     /// The cluster version, if the answering member knows it.
@@ -110,7 +113,7 @@ impl ClusterDescription {
     /// When two clusters merge, the one with the higher priority absorbs the other: the larger one, else the older one.
     #[must_use]
     pub(crate) fn merge_priority(&self) -> impl Ord + use<> {
-        (self.counted, Reverse(self.since_ms), self.facts.id.0)
+        (self.counted, Reverse(self.oldest.generation), self.facts.id.0)
     }
 }
 
@@ -139,6 +142,8 @@ pub enum Question {
     Outdate(OutdatedKeys),
     /// The copy of a gossip datagram, for a node to which there is no control link. It gets no answer.
     Datagram(Vec<u8>),
+    /// The receiver has missed a stop of the described cluster, and must merge into it. It gets no answer.
+    Yield(Box<ClusterDescription>),
 }
 
 /// The answer to a [`Question`].
@@ -161,8 +166,6 @@ pub enum Answer {
     NoCluster,
     /// The joining node is not admitted, for this reason.
     Refused(String),
-    /// Never sent. Variants are encoded by position, and `Returning` must keep its number.
-    Reserved,
     /// The answering node is in no cluster now. It was in one before its restart, and may have that cluster's keys.
     Returning,
 }

@@ -16,6 +16,7 @@ pub struct SlotsAwaitingReplicas {
     has_any: AtomicBool,
     /// How many replicas a slot can have with the current members.
     achievable: AtomicUsize,
+    has_lagging_replica: AtomicBool,
 }
 
 impl Default for SlotsAwaitingReplicas {
@@ -24,6 +25,7 @@ impl Default for SlotsAwaitingReplicas {
             words: (0..usize::from(SLOTS).div_ceil(WORD_BITS)).map(|_| AtomicU64::new(0)).collect(),
             has_any: AtomicBool::new(false),
             achievable: AtomicUsize::new(0),
+            has_lagging_replica: AtomicBool::new(false),
         }
     }
 }
@@ -38,6 +40,18 @@ impl SlotsAwaitingReplicas {
     /// Sets how many replicas a slot can have.
     pub fn set_achievable_replica_count(&self, replicas: usize) {
         self.achievable.store(replicas, Relaxed);
+    }
+
+    /// Whether some replica is so far behind that writes wait for it.
+    #[inline]
+    #[must_use]
+    pub fn has_lagging_replica(&self) -> bool {
+        self.has_lagging_replica.load(Relaxed)
+    }
+
+    /// Sets whether some replica is so far behind that writes wait for it.
+    pub fn set_has_lagging_replica(&self, has_one: bool) {
+        self.has_lagging_replica.store(has_one, Relaxed);
     }
 
     /// Call this when a write waits for the slot's replicas.

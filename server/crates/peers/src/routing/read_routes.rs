@@ -133,6 +133,8 @@ mod tests {
                 dir_id: None,
                 zone: (*zone).to_owned(),
                 is_leaving: false,
+                is_slow: false,
+                lagging: Default::default(),
                 protocol: (2, 2),
                 release: [0; 3],
             };

@@ -37,6 +37,7 @@ use crate::{
         listener::Inbound,
         paths::ConnectOutcome,
     },
+    catalog::Kind,
     meter::InFlightCharge,
     problems::Problems,
     status::{GossipCount, GossipStats},
@@ -244,7 +245,7 @@ impl Driver {
     }
 
     /// Handles the result of polling the seeds. Two clusters merge if each finds the other among its own seeds.
-    fn on_seed_poll(&mut self, SeedPoll { welcome, others, version_refusals }: SeedPoll) {
+    fn on_seed_poll(&mut self, SeedPoll { welcome, others, left_behind, successor, version_refusals }: SeedPoll) {
         for refusal in version_refusals {
             let remedy = "if that node is of this cluster, the two sides may serve different data: restart the older \
                           program's nodes with the newer release";
@@ -257,6 +258,10 @@ impl Driver {
         }
         self.at_seeds = others.iter().map(|other| other.facts.id).collect();
         let Some(own) = self.describe_cluster(false) else { return };
+        for addr in left_behind {
+            let (credentials, question) = (self.credentials.clone(), Question::Yield(Box::new(own.clone())));
+            self.probes.spawn(async move { _ = send_one_way(addr, &credentials, &question).await });
+        }
         let is_mutual = |other: &ClusterDescription| other.at_seeds.contains(&own.facts.id);
         others.iter().for_each(|other| self.report_foreign_cluster(other.facts.id, "is among this node's seeds"));
         // Merge only into the cluster with the highest priority (largest, then oldest). Otherwise two smaller clusters
@@ -268,7 +273,7 @@ impl Driver {
         let suits_all =
             |version| view.live().all(|member| version::check_compatible(version, member.info.protocol).is_ok());
         let winner = winner.filter(|winner| winner.version.is_some_and(suits_all));
-        if let Some(winner) = winner.filter(|winner| winner.merge_priority() > own.merge_priority()) {
+        if let Some(winner) = successor.or(winner.filter(|winner| winner.merge_priority() > own.merge_priority())) {
             // If the channel is full, the next poll of the seeds tries again.
             let _ = self.ends.merges.try_send(ClusterMergeStep::Yield(winner));
         }
@@ -299,8 +304,9 @@ impl Driver {
         Some(ClusterDescription {
             facts,
             members: std::iter::once(me).chain(others).cloned().collect(),
-            counted: view.quorum_population(),
-            since_ms: view.oldest()?.info.identity.generation,
+            counted: if view.has_quorum() || !self.writes_need_quorum() { view.quorum_population() } else { 0 },
+            oldest: view.oldest()?.info.identity,
+            missed_stop: self.search.catalog.missed_stop(),
             at_seeds: self.at_seeds.clone(),
             version: self.credentials.version(),
         })
@@ -447,6 +453,19 @@ impl Driver {
         }
     }
 
+    fn writes_need_quorum(&self) -> bool {
+        let policy = (Kind::Setting, "partition-policy".to_owned());
+        self.search.catalog.read(|catalog| catalog.get(&policy) == Some("majority"))
+    }
+
+    /// Whether writes need a quorum, and a new member could give this side of a partition one beside that of the other.
+    fn could_make_second_quorum(&mut self, joiner: &MemberInfo) -> bool {
+        let view = self.membership.view();
+        view.is_cut_off()
+            && self.writes_need_quorum()
+            && !view.members.values().any(|it| it.info.identity == joiner.identity || joiner.replaces(&it.info))
+    }
+
     /// Handles another node's one-off request, for example to join. It may be left unanswered: the sender retries.
     fn on_question(&mut self, peer: Peer, question: Question, answer: oneshot::Sender<Answer>) {
         let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
@@ -463,15 +482,23 @@ impl Driver {
                 let with_members = is_seed && peer.cluster != Some(facts.id);
                 self.describe_cluster(with_members).map_or(Answer::NoCluster, Answer::Introduction)
             }
-            Question::Join(id, info) if id == facts.id => {
-                self.membership.on_joiner(self.now_ms(), *info);
-                Answer::Welcome { facts, datagram_key, members: self.membership.member_records() }
+            Question::Join(id, info)
+                if id == facts.id && peer.cluster.is_none() && self.could_make_second_quorum(&info) =>
+            {
+                Answer::Refused(
+                    "it has no quorum; if its missing members are gone for good, use 'rondache forget'".to_owned(),
+                )
             }
+            Question::Join(id, info) if id == facts.id => match self.membership.on_joiner(self.now_ms(), *info) {
+                true => Answer::Welcome { facts, datagram_key, members: self.membership.member_records() },
+                false => Answer::Refused("it is stopping".to_owned()),
+            },
             Question::Join(..) => Answer::NoCluster,
             Question::Outdate(outdated) => {
                 return drop(self.ends.merges.try_send(ClusterMergeStep::Outdate(outdated, answer)));
             }
             Question::Datagram(datagram) => return self.on_tcp_datagram(&datagram),
+            Question::Yield(winner) => return drop(self.ends.merges.try_send(ClusterMergeStep::Yield(*winner))),
         };
         let _ = answer.send(reply);
     }

@@ -37,6 +37,7 @@ use crate::{
         dial::{DialError, ask, check_advertised_addr},
     },
     saved::SavedCluster,
+    shared_catalog::SharedCatalog,
 };
 
 /// The pause between two rounds of asking the seeds, while some seed replies.
@@ -95,8 +96,11 @@ pub struct ClusterSearch {
     pub seeds: Vec<Seed>,
     /// The cluster that the node was in before, to which it returns.
     pub saved: Option<SavedCluster>,
-    /// The setting `expect-nodes`: how many nodes a first start waits for.
-    pub nodes_expected: usize,
+    /// The setting `expect-nodes`: how many nodes a first start waits for. `None`, with `new-cluster`: it waits
+    /// neither for nodes nor for silent seeds.
+    pub nodes_expected: Option<usize>,
+    /// The node's catalog, which lists the processes that have missed a stop of the cluster.
+    pub catalog: Arc<SharedCatalog>,
     /// The setting `whole-databases` (databases that keep all keys in one slot), used if this node starts a new
     /// cluster.
     pub whole_databases: WholeDatabases,
@@ -109,6 +113,8 @@ struct SearchRound {
     members: Vec<(SocketAddr, ClusterDescription)>,
     /// The results at the addresses where no member of a cluster answered.
     found: Vec<SeedProbeResult>,
+    /// The addresses of nodes that have missed a stop of the cluster, and still run.
+    left_behind: Vec<SocketAddr>,
     /// Problems by address, for the log.
     troubles: Vec<String>,
     /// The `troubles` that are caused by incompatible versions.
@@ -123,6 +129,10 @@ pub(super) struct SeedPoll {
     pub(super) welcome: Option<JoinResult>,
     /// Other clusters.
     pub(super) others: Vec<ClusterDescription>,
+    /// The addresses of nodes that have missed a stop of this cluster, and still run.
+    pub(super) left_behind: Vec<SocketAddr>,
+    /// The cluster that was restored from a stop which this node has missed.
+    pub(super) successor: Option<ClusterDescription>,
     /// An error text for each node with which this one has no cluster version in common.
     pub(super) version_refusals: Vec<String>,
 }
@@ -186,13 +196,13 @@ impl ClusterSearch {
             let quiet_since = mentioned.or((is_answered && round.members.is_empty()).then_some(began));
             if quiet_since.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
                 mentioned = Some(Instant::now());
-                if let missing @ 1.. = founding.nodes_missing(&round.found) {
-                    round.troubles.push(format!("a new cluster waits for {missing} more by expect-nodes"));
-                }
+                let reason = founding.reason_to_wait(&round.found);
+                let may_force = own.is_some() || reason.is_some();
+                round.troubles.extend(reason);
                 let seeds = self.seeds.iter().map(Seed::to_string);
                 let names: Vec<String> = seeds.chain(own.map(|_| "its former members".to_owned())).collect();
                 let troubles = round.troubles.join("; ");
-                let way_out = if own.is_some() { "; --new-cluster begins another cluster" } else { "" };
+                let way_out = if may_force { "; --new-cluster founds a cluster all the same" } else { "" };
                 tracing::warn!("not in a cluster yet; still trying {} ({troubles}){way_out}", names.join(", "));
             }
             sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
@@ -222,7 +232,11 @@ impl ClusterSearch {
         let mut round =
             self.run_search_round(seeds, &credentials, &me, own, FORMER_MEMBERS_PER_ROUND_AFTER_JOIN, &known).await;
         round.members.retain(|(_, cluster)| cluster.members.first().is_some_and(|info| !view.is_alive(&info.identity)));
-        let welcome = match own {
+        let is_successor = |cluster: &ClusterDescription| {
+            view.oldest().is_some_and(|it| cluster.missed_stop.contains(&it.info.identity))
+        };
+        let successor = round.members.iter().map(|(_, cluster)| cluster).find(|cluster| is_successor(cluster)).cloned();
+        let welcome = match own.filter(|_| successor.is_none()) {
             Some(own) => round.join_cluster(own, &credentials, &me).await,
             None => None,
         };
@@ -231,7 +245,13 @@ impl ClusterSearch {
         }
         let clusters = round.members.into_iter().map(|(_, cluster)| cluster);
         let others = clusters.filter(|cluster| Some(cluster.facts.id) != own).collect();
-        SeedPoll { welcome, others, version_refusals: round.version_refusals }
+        SeedPoll {
+            welcome,
+            others,
+            left_behind: round.left_behind,
+            successor,
+            version_refusals: round.version_refusals,
+        }
     }
 
     /// Asks the seeds, and up to `members_max` former members. Skips the addresses in `known`.
@@ -244,7 +264,8 @@ impl ClusterSearch {
         members_max: usize,
         known: &[SocketAddr],
     ) -> SearchRound {
-        let mut round = SearchRound { troubles: seeds.troubles, ..SearchRound::default() };
+        let found = vec![SeedProbeResult::Silence; seeds.troubles.len()];
+        let mut round = SearchRound { found, troubles: seeds.troubles, ..SearchRound::default() };
         let mut seeds = seeds.addrs;
         // Do not dial a seed that is this node's own address: behind NAT it may be unreachable from here.
         round.found.extend(seeds.extract_if(.., |addr| *addr == me.addrs.bus).map(|_| SeedProbeResult::Itself));
@@ -267,6 +288,10 @@ impl ClusterSearch {
                 || (SeedProbeResult::ForeignProcess, "a node of another cluster has this address now".to_owned());
             let (found, trouble) = match answer {
                 Ok((_, Answer::Introduction(cluster))) if is_foreign(Some(cluster.facts.id)) => stranger(),
+                Ok((_, Answer::Introduction(cluster))) if self.catalog.missed_stop().contains(&cluster.oldest) => {
+                    round.left_behind.push(addr);
+                    (SeedProbeResult::ForeignProcess, "it has missed the cluster's stop".to_owned())
+                }
                 Ok((_, Answer::Introduction(cluster))) => {
                     round.members.push((addr, cluster));
                     continue;
@@ -296,7 +321,9 @@ impl ClusterSearch {
                 }
                 Err(error) => (classify_dial_error(&error), error.to_string()),
             };
-            round.found.push(found);
+            // A name may also have addresses of the IP version that this network does not carry.
+            let is_usable = found != SeedProbeResult::Silence || addr.is_ipv4() == me.addrs.bus.is_ipv4();
+            round.found.extend(is_usable.then_some(found));
             round.troubles.push(format!("{addr}: {trouble}"));
         }
         round

@@ -95,28 +95,35 @@ pub enum SeedProbeResult {
 }
 
 /// Decides when this node starts a cluster. A new node does so if it is a seed, has the lowest identity of the
-/// reachable seeds, and no seed has reported a cluster for several rounds. A former member restarts its previous
-/// cluster, even if it is not a seed.
-#[derive(Debug, Default)]
+/// reachable seeds, and no seed has reported a cluster for several rounds. Silence is no such report. A former member
+/// restarts its previous cluster, even if it is not a seed.
+#[derive(Debug)]
 pub struct BootstrapDecider {
     rounds: u32,
     was_member: bool,
-    nodes_expected: usize,
+    nodes_expected: Option<usize>,
 }
 
 impl BootstrapDecider {
     /// `was_member`: the node was in a cluster before. A node that was not starts no cluster until it has found
-    /// `nodes_expected` nodes, itself included.
-    pub fn new(was_member: bool, nodes_expected: usize) -> Self {
+    /// `nodes_expected` nodes, itself included, and more than half of the seeds have replied or refused. With `None` it
+    /// waits for neither.
+    pub fn new(was_member: bool, nodes_expected: Option<usize>) -> Self {
         Self { rounds: 0, was_member, nodes_expected }
     }
 
-    /// How many more nodes must be found before a new cluster may start (`expect-nodes`).
-    pub(crate) fn nodes_missing(&self, found: &[SeedProbeResult]) -> usize {
+    /// What a seed that was never in a cluster still waits for before it may start one.
+    pub(crate) fn reason_to_wait(&self, found: &[SeedProbeResult]) -> Option<String> {
+        let expected = self.nodes_expected.filter(|_| !self.was_member && found.contains(&SeedProbeResult::Itself))?;
         let seekers = found
             .iter()
             .filter_map(|found| if let SeedProbeResult::SearchingNode(other) = found { Some(other) } else { None });
-        if self.was_member { 0 } else { self.nodes_expected.saturating_sub(1 + BTreeSet::from_iter(seekers).len()) }
+        let silent = found.iter().filter(|found| **found == SeedProbeResult::Silence).count();
+        match expected.saturating_sub(1 + BTreeSet::from_iter(seekers).len()) {
+            missing @ 1.. => Some(format!("a new cluster waits for {missing} more by expect-nodes")),
+            0 if silent * 2 >= found.len() => Some(format!("{silent} of {} seeds are silent", found.len())),
+            0 => None,
+        }
     }
 
     /// Handles a round in which no seed knew a cluster. Returns whether `me` has to start it now.
@@ -126,11 +133,11 @@ impl BootstrapDecider {
         }
         let is_seed = found.contains(&SeedProbeResult::Itself);
         let is_lowest = found.iter().all(|found| match found {
-            SeedProbeResult::SearchingNode(other) => me <= *other,
+            SeedProbeResult::SearchingNode(other) => me <= *other || self.nodes_expected.is_none(),
             SeedProbeResult::ReturningMember | SeedProbeResult::Refusal | SeedProbeResult::ForeignProcess => false,
             SeedProbeResult::Itself | SeedProbeResult::Nobody | SeedProbeResult::Silence => true,
         });
-        self.rounds = if is_seed && is_lowest && self.nodes_missing(found) == 0 { self.rounds + 1 } else { 0 };
+        self.rounds = if is_seed && is_lowest && self.reason_to_wait(found).is_none() { self.rounds + 1 } else { 0 };
         self.rounds >= ROUNDS_BEFORE_BOOTSTRAP
     }
 
@@ -184,7 +191,7 @@ mod tests {
     }
 
     fn would_start_cluster(me: Identity, found: &[SeedProbeResult]) -> bool {
-        let mut founding = BootstrapDecider::default();
+        let mut founding = BootstrapDecider::new(false, Some(1));
         (0..ROUNDS_BEFORE_BOOTSTRAP).any(|_| founding.should_start_cluster(me, found))
     }
 
@@ -203,9 +210,18 @@ mod tests {
     }
 
     #[test]
+    fn silence_founds_no_cluster_unless_the_operator_says_so() {
+        use SeedProbeResult::{Itself, Nobody, Silence};
+        assert!(!would_start_cluster(node(1), &[Itself, Silence]));
+        assert!(would_start_cluster(node(1), &[Itself, Nobody, Silence]));
+        let mut forced = BootstrapDecider::new(false, None);
+        assert!((0..ROUNDS_BEFORE_BOOTSTRAP).any(|_| forced.should_start_cluster(node(1), &[Itself, Silence])));
+    }
+
+    #[test]
     fn first_start_waits_for_the_expected_nodes() {
         let founds = |found: &[SeedProbeResult]| {
-            let mut founding = BootstrapDecider::new(false, 3);
+            let mut founding = BootstrapDecider::new(false, Some(3));
             (0..ROUNDS_BEFORE_BOOTSTRAP).any(|_| founding.should_start_cluster(node(1), found))
         };
         assert!(!founds(&[
@@ -224,7 +240,7 @@ mod tests {
     #[test]
     fn former_member_restarts_its_cluster_after_enough_rounds() {
         let rounds = |me: Identity, found: &[SeedProbeResult]| {
-            let mut founding = BootstrapDecider::new(true, 5);
+            let mut founding = BootstrapDecider::new(true, Some(5));
             (1..100).find(|_| founding.should_start_cluster(me, found))
         };
         assert_eq!(
@@ -246,7 +262,7 @@ mod tests {
 
     #[test]
     fn seed_waits_for_a_lower_one_that_appears_in_time() {
-        let mut founding = BootstrapDecider::default();
+        let mut founding = BootstrapDecider::new(false, Some(1));
         for _ in 1..ROUNDS_BEFORE_BOOTSTRAP {
             assert!(!founding.should_start_cluster(node(2), &[SeedProbeResult::Itself, SeedProbeResult::Nobody]));
         }

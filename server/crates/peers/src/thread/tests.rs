@@ -79,7 +79,8 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
         search: ClusterSearch {
             seeds: Vec::new(),
             saved: None,
-            nodes_expected: 1,
+            nodes_expected: Some(1),
+            catalog: crate::Cluster::new(info(id, 0).identity.id, 0, &Default::default()).catalog,
             whole_databases: WholeDatabases::default(),
         },
         tuning: GossipSettings { forget_after: Duration::from_secs(60), ..GossipSettings::default() },

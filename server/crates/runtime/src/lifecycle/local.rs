@@ -98,7 +98,9 @@ impl LocalNode {
     fn may_await_replicas(&self, write: Flags) -> bool {
         let settings = self.node.settings.load();
         let may_invalidate = write.contains(Flags::INVALIDATES) || !settings.shield.is_empty();
-        settings.cluster.write_acks > 0 || may_invalidate && self.node.cluster.routing.is_clustered()
+        settings.cluster.write_acks > 0
+            || self.node.cluster.awaited.has_lagging_replica()
+            || may_invalidate && self.node.cluster.routing.is_clustered()
     }
 
     fn may_run(&self, name: &[u8]) -> bool {

@@ -181,7 +181,7 @@ impl RunningNode {
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
-        settings.cluster.is_new = false;
+        let is_new = std::mem::take(&mut settings.cluster.is_new);
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
         // Look for snapshots only after binding. The previous process holds a port until it has saved, so its file is
         // complete now.
@@ -215,7 +215,7 @@ impl RunningNode {
             StartError::Thread(error)
         };
         threads.push(compacting::spawn(&node).map_err(give_up)?);
-        threads.extend(member::start(&node, &workers, bus, seeds, (saved, last_run_files)).map_err(give_up)?);
+        threads.extend(member::start(&node, &workers, bus, (seeds, is_new), (saved, last_run_files)).map_err(give_up)?);
         node.store.init_slot_states();
         node.memory.record_baseline();
         node.measure_startup_bytes();

@@ -746,12 +746,8 @@ fn push_for_all_nodes(
     let gather = remote.gathers.len() as u16;
     let mut parts = 0;
     for (target, is_silent) in targets {
-        remote.push(NewRequest { target, is_silent, ..new_request }, Some(gather), |requests| match target {
-            // Only the keyspace section of the other nodes' INFO is needed.
-            Target::Node(_) if merge == Merge::Keyspace => {
-                write_request([&b"INFO"[..], b"keyspace"].into_iter(), requests);
-            }
-            _ => write_request(args.from(0), requests),
+        remote.push(NewRequest { target, is_silent, ..new_request }, Some(gather), |requests| {
+            write_request(args.from(0), requests)
         });
         parts += 1;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_commands::handlers::server::{hotkeys, info};
+use rondache_commands::handlers::server::hotkeys;
 use rondache_protocol::{
     command::Merge,
     resp::{
@@ -42,12 +42,6 @@ impl SplitCommand {
     /// Appends the combined reply of these parts to `out`.
     pub(crate) fn write_parts(&self, replies: &[Result<&[u8], ForwardFailure>], is_write: bool, out: &mut Vec<u8>) {
         let version = if self.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
-        if self.merge == Merge::Keyspace {
-            // Treat a failed node's report as empty, so that INFO still succeeds.
-            let reports: Vec<&str> = replies.iter().map(|reply| reply.map_or("", string_reply_text)).collect();
-            return ReplyWriter::new(out, version)
-                .verbatim(*b"txt", info::merge_keyspace_sections(&reports).as_bytes());
-        }
         if self.merge == Merge::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_success_reply)) {
             return ReplyWriter::new(out, version).ok();
         }
@@ -78,7 +72,7 @@ impl SplitCommand {
             Merge::AllOk | Merge::AnyOk => reply.ok(),
             Merge::Flushed if replies.iter().all(|part| part.starts_with(b"+")) => reply.ok(),
             // Not reached: `write` and `write_parts` handle these.
-            Merge::Replicas | Merge::Keyspace => reply.integer(0),
+            Merge::Replicas => reply.integer(0),
             Merge::Sum | Merge::Flushed => {
                 reply.integer(replies.iter().filter_map(|part| parse_reply_header(part)).map(|(sum, _)| sum).sum())
             }
@@ -168,13 +162,6 @@ fn pairs(map: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 fn elements(array: &[u8]) -> impl Iterator<Item = &[u8]> {
     let first = parse_reply_header(array).and_then(|(_, rest)| split_first_reply(rest));
     std::iter::successors(first, |(_, rest)| split_first_reply(rest)).map(|(element, _)| element)
-}
-
-/// The text of a bulk or verbatim string.
-fn string_reply_text(reply: &[u8]) -> &str {
-    let (len, body) = parse_reply_header(reply).unwrap_or_default();
-    let body = usize::try_from(len).ok().and_then(|len| body.get(..len)).unwrap_or_default();
-    std::str::from_utf8(body.strip_prefix(b"txt:").unwrap_or(body)).unwrap_or_default()
 }
 
 #[cfg(test)]

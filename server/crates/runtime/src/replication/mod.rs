@@ -30,7 +30,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use rondache_cluster::storage::Event;
-use rondache_node::Node;
+use rondache_node::{Node, state::progress::Pace};
 use rondache_peers::status::ReplicationCount;
 use rondache_peers::{problems, status::ReplicationStats};
 use rondache_protocol::bus::{
@@ -200,8 +200,8 @@ impl Replication {
         let _ = self.events.send((slot, event));
     }
 
-    /// Closes the streams to dead peers. Records whether a replica is out of memory or a stream has overflowed, and
-    /// sends the streams' events to the coordinator. Call it several times a second.
+    /// Closes the streams to dead peers. Records whether a replica is out of memory, lags or has overflowed its stream,
+    /// and sends the streams' events to the coordinator. Call it several times a second.
     pub fn tick(&self) {
         // Close streams to dead peers on every tick, because a delayed order of the coordinator can create new streams
         // to a peer that is already dead.
@@ -211,21 +211,25 @@ impl Replication {
         peers.iter().filter(|peer| peer.is_dead).for_each(|peer| self.close_streams_of_peer(&peer.identity));
         let streams = self.streams();
         self.node.memory.set_has_replica_out_of_memory(streams.iter().any(|stream| stream.is_replica_full()));
+        let lagging = streams.iter().filter(|stream| stream.check_lag(clock::unix_ms())).count();
+        self.node.cluster.awaited.set_has_lagging_replica(lagging > 0);
         for stream in streams {
             if stream.take_overflow_flag() {
                 self.losses.lock().has_overflowed = true;
-                if let Some(peer) = peer_of(&stream.to).filter(|peer| !peer.is_dead) {
-                    self.node.cluster.problems.raise(
-                        problems::ONE_TIME_PROBLEM_TTL,
-                        format!(
-                            "replicas on {} fell too far behind, and were dropped to be made again",
-                            peer.addrs.client
-                        ),
-                        "give the link or that node more capacity, or slow the writers with write-acks 1",
-                    );
-                }
+                self.report_dropped_replicas(&stream.to);
             }
             self.report_stream_events(&stream);
+        }
+    }
+
+    fn report_dropped_replicas(&self, on: &Identity) {
+        let routing = &self.node.cluster.routing;
+        if let Some(peer) = routing.index_of(on).and_then(|index| routing.peer(index)).filter(|peer| !peer.is_dead) {
+            self.node.cluster.problems.raise(
+                problems::ONE_TIME_PROBLEM_TTL,
+                format!("replicas on {} fell too far behind, and were dropped to be made again", peer.addrs.client),
+                "give the link or that node more capacity",
+            );
         }
     }
 
@@ -354,9 +358,11 @@ impl Replication {
     }
 }
 
-/// A peer counts as unreachable after this many heartbeats (one per second) without an acknowledgement. Idle streams
-/// carry heartbeats too, so there is always something to acknowledge.
-const HEARTBEATS_UNTIL_UNREACHABLE: u8 = 4;
+/// A peer loses its replicas if this many checks in a row (one per second) find it stuck: it lags, and holds writes up
+/// or acknowledges nothing. Idle streams carry heartbeats, so there is always something to acknowledge.
+const STUCK_CHECKS_MAX: u8 = 4;
+/// It gets replicas again when it has not lagged for this many checks.
+const PROBATION_CHECKS: u8 = 10;
 
 /// The acknowledgements of each peer that has streams. Bound: the number of peers.
 #[derive(Debug, Default)]
@@ -366,35 +372,46 @@ struct AckProgressByPeer(BTreeMap<Identity, PeerAcks>);
 struct PeerAcks {
     /// The sum of the acknowledged positions of all streams to the peer, at the last check.
     acked: u64,
-    /// For how many checks (one per second) `acked` has not changed although records were waiting.
-    checks_without_ack: u8,
+    stuck_checks: u8,
+    probation_checks_left: u8,
+    /// Whether clients waited for the peer at the last check.
+    holds_up_clients: bool,
 }
 
 impl Replication {
-    /// Counts, for each peer, the consecutive calls in which it had records outstanding and acknowledged none.
     fn check_peer_acks(&self) {
-        let mut reach = self.reach.lock();
+        let (mut reach, is_punctual) = (self.reach.lock(), self.node.progress.pace() == Pace::Normal);
         let peers = self.outgoing.read();
         reach.0.retain(|peer, _| peers.contains_key(peer));
         for (peer, streams) in peers.iter() {
-            let acked = streams.iter().map(|stream| stream.acked_position()).sum();
-            let is_waiting = streams.iter().any(|stream| stream.lag(0).records > 0);
-            let heard = reach.0.entry(*peer).or_default();
-            let is_silent = is_waiting && heard.acked == acked;
-            heard.checks_without_ack = if is_silent { heard.checks_without_ack.saturating_add(1) } else { 0 };
-            heard.acked = acked;
+            let (acked, heard) =
+                (streams.iter().map(|it| it.acked_position()).sum(), reach.0.entry(*peer).or_default());
+            let is_silent = std::mem::replace(&mut heard.acked, acked) == acked;
+            let lagging = || streams.iter().filter(|stream| stream.is_lagging());
+            // If this node is slow itself, the lag says nothing about the peer.
+            heard.holds_up_clients = is_punctual && lagging().any(|stream| stream.holds_up_clients());
+            let is_stuck = heard.holds_up_clients || is_silent && lagging().next().is_some();
+            heard.stuck_checks = if is_stuck { heard.stuck_checks.saturating_add(1) } else { 0 };
+            if heard.stuck_checks >= STUCK_CHECKS_MAX {
+                heard.probation_checks_left = PROBATION_CHECKS;
+                self.report_dropped_replicas(peer);
+            } else if lagging().next().is_none() {
+                heard.probation_checks_left = heard.probation_checks_left.saturating_sub(1);
+            }
         }
     }
 
-    /// The peers that have acknowledged nothing for some seconds.
+    /// If writes are held up: the peers that lose their replicas at the next check at the latest.
+    pub(crate) fn peers_holding_up_writes(&self) -> Vec<Identity> {
+        let peers = &self.reach.lock().0;
+        let are_held_up = peers.values().any(|heard| heard.holds_up_clients);
+        let stuck = peers.iter().filter(|(_, heard)| are_held_up && heard.stuck_checks >= STUCK_CHECKS_MAX - 1);
+        stuck.map(|(peer, _)| *peer).collect()
+    }
+
+    /// The peers that must have no replicas of this node's slots for now.
     #[must_use]
-    pub(crate) fn unreachable_peers(&self) -> Vec<Identity> {
-        let reach = self.reach.lock();
-        reach
-            .0
-            .iter()
-            .filter(|(_, heard)| heard.checks_without_ack >= HEARTBEATS_UNTIL_UNREACHABLE)
-            .map(|(peer, _)| *peer)
-            .collect()
+    pub fn unreachable_peers(&self) -> Vec<Identity> {
+        self.reach.lock().0.iter().filter(|(_, heard)| heard.probation_checks_left > 0).map(|(peer, _)| *peer).collect()
     }
 }

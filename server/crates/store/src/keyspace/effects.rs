@@ -256,11 +256,11 @@ impl<'s> Keyspace<'s> {
 
     /// Empties the list of written slots. `visit` gets each slot whose shard is locked, with the replicas that must
     /// acknowledge the write: their streams, and the position of the write in each stream.
-    pub fn drain_written_slots(&mut self, mut visit: impl FnMut(WrittenSlot, Vec<(Arc<Outgoing>, u64)>)) {
+    pub fn drain_written_slots(&mut self, mut visit: impl FnMut(&Shard, WrittenSlot)) {
         for written in std::mem::take(&mut self.effects.written) {
             let shard = usize::from(written.slot) % SHARDS;
             if self.holds(shard) {
-                visit(written, self.shard(shard).listed_replica_stream_positions(written.slot));
+                visit(self.shard(shard), written);
             }
         }
     }

@@ -44,10 +44,7 @@ use crate::{
     object::{CollectionType, Kind, Object, WrongType},
     observer::{EventClass, Interest, Observer},
     rdb::RestoredValue,
-    replicate::{
-        outgoing::Outgoing,
-        recent::{Retention, RetryStatus},
-    },
+    replicate::recent::{Retention, RetryStatus},
     shard::{Db, Shard, ShardGuard},
     shield::rules::Rules,
     string::{LongString, SharedString, StringRef},

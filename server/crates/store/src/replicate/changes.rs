@@ -232,7 +232,8 @@ impl Shard {
         };
         let state = slots.state_mut(slot);
         let (history, at, complete_from) = (state.history(), state.at, state.changes_complete_after.max(lost));
-        ChangeList { history, at, complete_from, changes: listed.iter().map(change).collect() }
+        let unconfirmed = at.seq.saturating_sub(confirmed);
+        ChangeList { history, at, complete_from, unconfirmed, changes: listed.iter().map(change).collect() }
     }
 
     /// The slot's latest overwrites and deletions, which a replica inherits.

@@ -465,6 +465,11 @@ impl SlotControl<'_> {
     pub fn required_ack_positions(&mut self) -> Vec<(Arc<Outgoing>, u64)> {
         self.state().listed_replicas().map(|link| (link.outgoing.clone(), link.last)).collect()
     }
+
+    /// Whether this stream carries the slot's effects.
+    pub fn is_replicated_by(&mut self, outgoing: &Arc<Outgoing>) -> bool {
+        self.state().replicas.iter().any(|link| Arc::ptr_eq(&link.outgoing, outgoing) && !link.is_lost())
+    }
 }
 
 fn new_link(outgoing: &Arc<Outgoing>, stage: FillStage) -> ReplicaLink {

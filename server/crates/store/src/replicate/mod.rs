@@ -421,6 +421,13 @@ impl Shard {
         links.map(|link| (link.outgoing.clone(), link.last)).collect()
     }
 
+    /// The slot's streams that lag, each with the position of the slot's last record. Replicas that are still being
+    /// made count, too: they must not be far behind when the slot table lists them.
+    pub fn lagging_stream_positions(&self, slot: u16) -> Vec<(Arc<Outgoing>, u64)> {
+        let links = self.slots.iter().flat_map(|slots| &slots.states[slot_index_in_shard(slot)].replicas);
+        links.filter(|link| link.outgoing.is_lagging()).map(|link| (link.outgoing.clone(), link.last)).collect()
+    }
+
     /// This node's role in the slot.
     pub fn role(&self, slot: u16) -> Role {
         self.slots.as_ref().map(|slots| slots.states[slot_index_in_shard(slot)].role).unwrap_or_default()

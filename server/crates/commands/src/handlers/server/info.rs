@@ -10,6 +10,7 @@ use rondache_clients::{client::ClientFacts, hub::channels::SubscriptionKind};
 use rondache_config::{parameters, settings::EvictionPolicy, shield::show_prefix, sizes::human_size};
 use rondache_node::{Node, report::stats::WorkerStats};
 use rondache_request::{REDIS_VERSION, args::Args, error::CommandResult, table};
+use rondache_store::databases::DbSize;
 use rondache_system::{clock, os};
 use tikv_jemalloc_ctl::{epoch, stats};
 
@@ -502,52 +503,20 @@ fn latencystats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 
 // `# Keyspace`: the number of keys in each database.
 //
-// At the main port these are the keys of the whole cluster, like those of DBSIZE: the entry node adds up the reports
-// of all owners. At the redirect port they are the keys of this node, as in Redis Cluster.
-
-/// The title of the keyspace section. That section must come last in INFO, because merging replaces all text after this
-/// title.
-const KEYSPACE_TITLE: &str = "# Keyspace\r\n";
-
-/// Three counts for one database: all keys, keys with a TTL, and hashes in which a field has a TTL.
-type DbKeyCounts = [usize; 3];
-
+/// At the main port these are the keys of the whole cluster. Those of the other members come from their last reports, so
+/// that INFO waits for no other node. At the redirect port they are the keys of this node, as in Redis Cluster.
 fn keyspace_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
-    for (db, size) in ctx.ks.db_sizes().iter().enumerate() {
-        write_keyspace_line(report, db, [size.keys, size.volatile, size.hashes_with_field_deadlines]);
+    let of_others =
+        if ctx.session.caller.is_redirected() { Default::default() } else { *ctx.node.cluster.keys_of_others.lock() };
+    for (db, (own, of_others)) in ctx.ks.db_sizes().map(DbSize::key_counts).iter().zip(of_others).enumerate() {
+        let [keys, volatile, hashes] = std::array::from_fn(|at| own[at].saturating_add(of_others[at]));
+        if keys > 0 {
+            // Always report `avg_ttl=0`: computing it would require reading every key.
+            report.line(format_args!(
+                "db{db}:keys={keys},expires={volatile},avg_ttl=0,keys_with_volatile_items={hashes}"
+            ));
+        }
     }
-}
-
-fn write_keyspace_line(report: &mut InfoText, db: usize, [keys, volatile, hashes]: DbKeyCounts) {
-    if keys > 0 {
-        // Always report `avg_ttl=0`: computing it would require reading every key.
-        report.line(format_args!("db{db}:keys={keys},expires={volatile},avg_ttl=0,keys_with_volatile_items={hashes}"));
-    }
-}
-
-/// Whether INFO with these arguments includes the keyspace section.
-pub(crate) fn includes_keyspace_section(args: &Args<'_>) -> bool {
-    args.len() == 1 || ["keyspace", "default", "all", "everything"].iter().any(|word| is_section_requested(args, word))
-}
-
-/// Returns the first INFO report, with its key counts replaced by the sums over all `reports`.
-pub fn merge_keyspace_sections(reports: &[&str]) -> String {
-    let mut sizes: BTreeMap<usize, DbKeyCounts> = BTreeMap::new();
-    let sections = reports.iter().filter_map(|report| report.split_once(KEYSPACE_TITLE));
-    for (db, counts) in sections.flat_map(|(_, section)| section.lines().filter_map(parse_keyspace_line)) {
-        sizes.entry(db).or_default().iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-    }
-    let own = reports.first().and_then(|report| report.split_once(KEYSPACE_TITLE)).map_or("", |(before, _)| before);
-    let mut merged = InfoText { text: format!("{own}{KEYSPACE_TITLE}") };
-    sizes.into_iter().for_each(|(db, counts)| write_keyspace_line(&mut merged, db, counts));
-    merged.text
-}
-
-/// Parses a line such as `db0:keys=3,expires=1,…`.
-fn parse_keyspace_line(line: &str) -> Option<(usize, DbKeyCounts)> {
-    let (db, fields) = line.strip_prefix("db")?.split_once(':')?;
-    let count = |name| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse().ok()).unwrap_or(0);
-    Some((db.parse().ok()?, ["keys=", "expires=", "keys_with_volatile_items="].map(count)))
 }
 
 fn shield_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
@@ -562,21 +531,5 @@ fn shield_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
             named_counters(counts).iter().map(|(name, value)| format!("{name}={value}")).collect();
         let name = format!("shield_rule{index}");
         report.field(&name, format_args!("prefix={},{}", show_prefix(&rule.prefix), counts.join(",")));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::merge_keyspace_sections;
-
-    #[test]
-    fn first_report_gets_the_sum_of_all_keys() {
-        let own =
-            "# Server\r\nport:1\r\n\r\n# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0,keys_with_volatile_items=1\r\n";
-        let other = "# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\ndb9:keys=1,expires=1,avg_ttl=0\r\n";
-        let merged = "# Server\r\nport:1\r\n\r\n# Keyspace\r\n\
-            db0:keys=5,expires=1,avg_ttl=0,keys_with_volatile_items=1\r\n\
-            db9:keys=1,expires=1,avg_ttl=0,keys_with_volatile_items=0\r\n";
-        assert_eq!(merge_keyspace_sections(&[own, other, "-ERR", ""]), merged);
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! The oldest file lists all formats, and each later one those that its version has added. Lines never change, and a new
 //! message, effect or shared setting needs the file of a new version. `UPDATE_FORMATS=1` writes that file if it does
-//! not exist.
+//! not exist. The oldest examples of files are those of 0.2, whose `dir` this release loads.
 //!
-//! The handshake, gossip's messages and the membership's digest have tests with `version_2` in their names, in their crates.
+//! The handshake, gossip's messages and the membership's digest have tests with `version_` in their names, in their crates.
 
 mod examples;
 

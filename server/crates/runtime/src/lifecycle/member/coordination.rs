@@ -20,7 +20,7 @@ use rondache_cluster::{
     storage::Event as StorageEvent,
 };
 use rondache_config::{cluster as config, settings::Settings as NodeSettings};
-use rondache_node::{Node, report::audit::Event};
+use rondache_node::{Node, report::audit::Event, state::progress::Pace};
 use rondache_peers::{
     bus::control::Control,
     catalog::Catalog,
@@ -35,7 +35,12 @@ use rondache_store::DATABASES;
 use rondache_system::clock;
 
 use super::{
-    departure::Departure, losses::LossCounts, reports::Reports, restart::Restart, stop::ClusterStop,
+    departure::Departure,
+    fitness::{self, FullSize, LaggingMembers},
+    losses::LossCounts,
+    reports::Reports,
+    restart::Restart,
+    stop::ClusterStop,
     whole_sizes::WholeDatabaseSizes,
 };
 use crate::{
@@ -87,6 +92,10 @@ pub struct Coordination {
     /// This node's directory id and generation. Kept here because the member list does not contain this node at first.
     run: Option<NodeRun>,
     pub(super) counted: LossCounts,
+    full_size: FullSize,
+    lagging: LaggingMembers,
+    /// Whether this node has announced that it is slow.
+    is_slow: bool,
     whole_sizes: WholeDatabaseSizes,
     pub(super) reports: Reports,
     /// The inputs of the last choice of replicas for reads: the slot table's digest, the view's version and
@@ -131,6 +140,9 @@ impl Coordination {
             stop: ClusterStop::default(),
             run: NodeRun::of(me),
             counted: LossCounts::default(),
+            full_size: FullSize::default(),
+            lagging: LaggingMembers::default(),
+            is_slow: false,
             whole_sizes: WholeDatabaseSizes::default(),
             reports: Reports::default(),
             reads_chosen_by: ReadRouteInputs::default(),
@@ -265,6 +277,8 @@ impl Coordination {
         if before.live().count().max(1) != view.live().count().max(1) {
             self.node.memory.grant_rebalance_bonus();
         }
+        self.full_size.note_view(&view);
+        self.report_deaths_with_lag(&before);
         self.audit_membership_changes(&before, &view);
         log_membership_changes(&before, &view, self.node.cluster.identity);
         self.with_coordinator(|coordinator, io| coordinator.view_changed(io, view));
@@ -320,11 +334,10 @@ impl Coordination {
                 let replies = self.node.cluster.catalog.on_message(from, message, &self.node.settings);
                 self.send_catalog(replies);
                 self.apply_catalog_changes(&before);
-                self.check_for_missed_stop();
             }
-            Control::Report(report) => self.reports.store_peer_report(from, *report, &self.view),
+            Control::Report(report) => self.reports.store_peer_report(&self.node, from, *report, &self.view),
             #[cfg(feature = "testing")]
-            Control::Next => tracing::info!("a message of version 3 has arrived"),
+            Control::Next => tracing::info!("a message of version 4 has arrived"),
             Control::Survey(message) => self.node.survey.receive(from, message),
             Control::Restart(RestartMessage::Stop) => {
                 self.node.cluster.control.stop_all();
@@ -333,17 +346,10 @@ impl Coordination {
             Control::Restart(RestartMessage::Ready) => self.on_member_stopping(from, None),
             Control::Restart(RestartMessage::Parked(positions)) => self.on_member_stopping(from, Some(positions)),
             Control::Restart(RestartMessage::Offer(offer)) => self.on_snapshot_offer(from, *offer),
-            Control::Restart(RestartMessage::Opened(offer)) => self.on_member_restart_complete(from, &offer),
-            Control::Restart(RestartMessage::Outdated) => self.on_member_deleting_outdated_keys(),
             // The cluster thread handles these.
             Control::Members(_) | Control::DatagramKeys(_) | Control::Kill(_) | Control::Busy => {}
             Control::Datagram(_) | Control::Doubt(_) | Control::Yield(_) => {}
         }
-    }
-
-    /// Whether this node has no quorum, and unreachable members may still be serving without it.
-    pub(super) fn is_cut_off(&self) -> bool {
-        !self.view.has_quorum() && self.view.standings().any(|(_, standing)| standing == Standing::Missing)
     }
 
     pub(super) fn broadcast(&mut self, message: RestartMessage) {
@@ -434,9 +440,18 @@ impl Coordination {
         }
         if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
             self.replication.send_heartbeats(clock::unix_ms());
+            self.announce_lagging_members();
             #[cfg(feature = "testing")]
             if self.node.settings.load().cluster.versions.1 > rondache_protocol::bus::hello::VERSIONS.1 {
                 self.send(None, Control::Next);
+            }
+            self.node.cluster.catalog.maintain(&self.view, self.node.cluster.identity);
+            if let Some(dead) = self.full_size.replaced_member(&self.view, &self.coordinator) {
+                tracing::info!(
+                    member = dead.name,
+                    "a new member has taken the place of a dead one, which is forgotten"
+                );
+                self.outputs.push(Output::Forget(dead.identity.id));
             }
             self.whole_sizes.measure(&self.node);
             self.announce_placement_inputs();
@@ -463,9 +478,35 @@ impl Coordination {
             }
             self.node.cluster.guard.reopen_after_gap(self.gap_end_ms);
         }
+        self.withdraw_if_slow();
         self.tick_restart();
         self.begin_departure();
         self.tick_departure();
+    }
+
+    /// With `write-acks` no write is acknowledged while a dropped replica can still take over, so none counts as lagging.
+    fn announce_lagging_members(&mut self) {
+        let me = self.node.cluster.identity;
+        let lagging = self.lagging.check(me, &self.replication, &self.coordinator);
+        let lagging = if self.node.settings.load().cluster.write_acks == 0 { lagging } else { Default::default() };
+        if self.view.get(&me).is_some_and(|me| me.info.lagging != lagging) {
+            self.outputs.push(Output::Change(Box::new(move |me| me.lagging = lagging)));
+        }
+    }
+
+    /// Announces whether this node is slow. Withdraws it if it is too slow, and the others can do without it.
+    fn withdraw_if_slow(&mut self) {
+        let (node, pace) = (&self.node, self.node.progress.pace());
+        let is_slow = pace != Pace::Normal;
+        if std::mem::replace(&mut self.is_slow, is_slow) != is_slow {
+            self.outputs.push(Output::Change(Box::new(move |me| me.is_slow = is_slow)));
+        }
+        let (me, table) = (node.cluster.identity, self.coordinator.table());
+        if pace == Pace::TooSlow
+            && fitness::may_withdraw(me, &self.view, table, node.settings.load().cluster.write_acks)
+        {
+            node.progress.withdraw();
+        }
     }
 
     /// Recomputes which replicas serve reads, if the slot table, the members or `read-from` have changed.

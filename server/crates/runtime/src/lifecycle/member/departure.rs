@@ -105,7 +105,8 @@ impl Coordination {
             && [0, READYZ_FAILURE_THRESHOLD].contains(&checks);
         let is_done = if held > 0 { is_stuck } else { is_quiet || clock::since(departure.began) >= DRAIN_TIMEOUT };
         let stops_all = self.node.cluster.control.stops_all();
-        let is_last = stayed.is_empty() && (!misses_members || is_done && self.view.has_quorum());
+        // The view must show this node as leaving, too. Then it has every joiner that this node will ever admit.
+        let is_last = self.view.has_begun_to_stop() && (!misses_members || is_done);
         if is_last || self.stop.has_stopped_serving() {
             if !self.tick_stop() {
                 return;

@@ -2,30 +2,37 @@
 
 use std::mem::replace;
 
-use rondache_cluster::coordinator::progress::Failovers;
+use rondache_cluster::{
+    coordinator::progress::Failovers,
+    member::{Member, View},
+};
 use rondache_peers::status::ReplicationCount;
 use rondache_status::problems::DataLossKind;
 
 use super::coordination::Coordination;
 
+/// Replicas that keep up are behind by less than this, also on a busy machine.
+const USUAL_LAG_MS_MAX: u64 = 200;
+
 /// The counters of failovers and lost data, as they were at the last check and at the last report.
 #[derive(Debug, Default)]
 pub(super) struct LossCounts {
-    seen: [u64; 6],
-    reported: [u64; 6],
+    seen: [u64; 7],
+    reported: [u64; 7],
 }
 
 impl Coordination {
     /// Reports new failovers and data loss once their counters have stopped growing, or at once if `is_last` is set.
     pub(super) fn report_losses(&mut self, is_last: bool) {
-        let Failovers { firm, provisional, cold, unproven, lost } = self.coordinator.failovers();
+        let Failovers { firm, provisional, cold, unproven, lost, undone_writes } = self.coordinator.failovers();
         let outdated_keys = self.replication.stats.get(ReplicationCount::OutdatedKeys);
-        let counts = [firm + provisional, cold, unproven, lost, outdated_keys, self.storage.doubtful_keys];
+        let counts =
+            [firm + provisional, cold, unproven, lost, outdated_keys, self.storage.doubtful_keys, undone_writes];
         if replace(&mut self.counted.seen, counts) != counts && !is_last || self.counted.reported == counts {
             return;
         }
         let reported = replace(&mut self.counted.reported, counts);
-        let [slots, begun_empty, unproven, given_up, deleted_keys, doubtful] =
+        let [slots, begun_empty, unproven, given_up, deleted_keys, doubtful, undone] =
             std::array::from_fn(|at| counts[at].saturating_sub(reported[at]));
         if slots > 0 {
             tracing::warn!(slots, begun_empty, "this node has taken over slots of members that it cannot reach");
@@ -49,14 +56,39 @@ impl Coordination {
         problems.raise_loss(
             DataLossKind::OldDatabases,
             unproven,
-            &format!("{unproven} whole databases went on with data that may be old, after a freeze of this node"),
+            &format!(
+                "{unproven} whole databases went on with data that may be old, after a freeze or a lag of this node"
+            ),
             "jobs of that time may be lost or run again; check your queues",
         );
         problems.raise_loss(
             DataLossKind::DoubtfulKeys,
             doubtful,
             &format!("{doubtful} keys were deleted, because a node has served apart from this one, and cannot list its changes"),
-            "expect more loads; in a partition 'partition-policy majority' avoids that, and in a restart a longer restore-wait",
+            "expect more loads; in a partition 'partition-policy majority' avoids that",
         );
+        problems.raise_loss(
+            DataLossKind::UndoneWrites,
+            undone,
+            &format!("{undone} writes were undone, which a member had executed apart from this node"),
+            "jobs of that time may be lost or run again; 'write-acks 1' with 'partition-policy majority' avoids that",
+        );
+    }
+
+    /// Reports the members that have just failed while their replicas were behind. `before` is the previous view.
+    pub(super) fn report_deaths_with_lag(&self, before: &View) {
+        let has_failed = |member: &&Member| !member.info.is_leaving && !self.view.is_alive(&member.info.identity);
+        for Member { info, .. } in before.live().filter(has_failed) {
+            let lag_ms = self.reports.lag_ms_of(&info.identity);
+            self.node.cluster.problems.raise_loss(
+                DataLossKind::LaggingOwners,
+                u64::from(lag_ms > USUAL_LAG_MS_MAX && self.node.settings.load().cluster.write_acks == 0),
+                &format!(
+                    "{} failed while its replicas were {lag_ms} ms behind, so its last writes may be lost",
+                    info.name
+                ),
+                "give the links or the replicas more capacity, or use 'write-acks 1'",
+            );
+        }
     }
 }

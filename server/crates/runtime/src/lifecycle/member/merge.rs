@@ -1,6 +1,7 @@
 //! Merges two clusters that should have been one: a first start on a slow network can make several.
 //!
-//! The smaller cluster, or else the younger one, merges into the other. Each of its nodes
+//! The smaller cluster, or else the younger one, merges into the other. Nodes that have missed a stop of their cluster
+//! always merge into the restored one. Each node that yields
 //!
 //! 1. stops serving,
 //! 2. sends its change lists to the other cluster, which deletes the strings and hashes that they outdate,
@@ -24,6 +25,7 @@ use rondache_peers::{
     thread::net::{ClusterMergeStep, ClusterNet},
 };
 use rondache_protocol::{bus::changes::Change, slot::SLOTS};
+use rondache_status::problems::DataLossKind;
 use rondache_store::{observer::Observer, replicate::Role};
 use rondache_system::clock;
 use tokio::{
@@ -64,7 +66,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
             ClusterMergeStep::Yield(winner) => {
                 tracing::warn!(
                     into = %winner.facts.id,
-                    "this node's cluster merges into a larger or older one: the node drops its keys, and starts again"
+                    "this node's cluster merges into another: the node drops its keys, and starts again"
                 );
                 let (me, view) = (node.cluster.identity, net.view());
                 let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
@@ -95,6 +97,12 @@ fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
         });
     }
     node.cluster.replication_stats.add(ReplicationCount::OutdatedKeys, keys as u64);
+    node.cluster.problems.raise_loss(
+        DataLossKind::DoubtfulKeys,
+        keys as u64,
+        "keys were deleted, because a cluster that merges into this one may have replaced them",
+        "expect more loads",
+    );
     if keys > 0 && node.hub.interest().is_tracking() {
         node.hub.on_all_invalidated(0, None);
     }

@@ -13,6 +13,7 @@
 //! | `threads` | the loops that run it |
 //! | `losses` | reports what faults have cost |
 //! | `departure` | a node that leaves |
+//! | `fitness` | a slow node gives its slots up, and a replaced member stops counting |
 //! | `merge` | two clusters that become one |
 //! | `reports` | keys, memory, lag and clocks that members report to each other |
 //! | `restart`, `stop` | a whole cluster that starts again, and that stops |
@@ -22,6 +23,7 @@
 
 pub mod coordination;
 mod departure;
+mod fitness;
 mod losses;
 mod merge;
 pub(crate) mod reports;
@@ -51,7 +53,7 @@ use rondache_peers::{
     thread::{Options, Sockets, joining::ClusterSearch, net::ClusterNet, seeds::Seed},
 };
 use rondache_protocol::slot::SLOTS;
-use rondache_status::RELEASE;
+use rondache_status::{RELEASE, problems::DataLossKind};
 
 use self::coordination::Coordination;
 use crate::{
@@ -79,6 +81,8 @@ fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
         },
         zone: settings.cluster.zone.clone(),
         is_leaving: false,
+        is_slow: false,
+        lagging: Default::default(),
         protocol: settings.cluster.versions,
         release: RELEASE,
     }
@@ -122,7 +126,7 @@ fn gossip_settings(settings: &ClusterSettings) -> GossipSettings {
 
 /// Starts the threads that connect the node with its cluster. They end when the node shuts down. When this returns, a
 /// node without seeds owns every slot, unless it loads a snapshot first. A node with seeds owns no slot yet, and
-/// requests wait until it has found its cluster.
+/// requests wait until it has found its cluster. `is_new` is the setting `new-cluster`.
 ///
 /// # Errors
 /// The system's error for a thread or a runtime.
@@ -130,7 +134,7 @@ pub(crate) fn start(
     node: &Arc<Node>,
     workers: &Workers,
     sockets: Sockets,
-    seeds: Vec<Seed>,
+    (seeds, is_new): (Vec<Seed>, bool),
     (file, last_run_files): (Option<ClusterFile>, LastRunFiles),
 ) -> io::Result<Vec<thread::JoinHandle<()>>> {
     let settings = node.settings.load();
@@ -139,12 +143,14 @@ pub(crate) fn start(
     let saved = file.as_ref().and_then(|file| file.before.clone());
     let dir_id = file.as_ref().map(|_| saved.as_ref().and_then(|saved| saved.dir_id).unwrap_or(fastrand::u64(..)));
     let me = member_info(node, dir_id);
-    let (nodes_expected, whole_databases) = (settings.cluster.nodes_expected, settings.cluster.whole_databases);
+    let (catalog, whole_databases) = (node.cluster.catalog.clone(), settings.cluster.whole_databases);
+    let nodes_expected = Some(settings.cluster.nodes_expected).filter(|_| !is_new);
+    catalog.add_missed_stop(&last_run_files.missed_stop);
     let started = cluster_thread::start(Options {
         me: me.clone(),
         cluster_name: settings.cluster.name.clone(),
         secret: settings.cluster.secret.clone(),
-        search: ClusterSearch { seeds, saved, nodes_expected, whole_databases },
+        search: ClusterSearch { seeds, saved, nodes_expected, catalog, whole_databases },
         tuning: gossip_settings(&settings.cluster),
         sockets,
         admits: member_address_check(node),
@@ -195,4 +201,14 @@ pub fn finish_merge(node: &Arc<Node>) -> io::Result<bool> {
     let Some(winner) = node.cluster.control.winner() else { return Ok(false) };
     merge::switch_to_winning_cluster(node, winner, member_address_check(node))?;
     Ok(!node.cluster.control.is_leaving())
+}
+
+/// Reports the `keys` that the node had before it started again for a merge.
+pub fn report_merge(node: &Node, keys: u64) {
+    node.cluster.problems.raise_loss(
+        DataLossKind::MergedKeys,
+        keys,
+        &format!("this node dropped {keys} keys, and merged into a cluster that had run apart from it"),
+        "expect more loads, and check your queues",
+    );
 }

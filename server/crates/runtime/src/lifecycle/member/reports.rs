@@ -9,7 +9,7 @@ use rondache_cluster::member::View;
 use rondache_node::Node;
 use rondache_peers::status::ReplicationCount;
 use rondache_protocol::bus::identity::Identity;
-use rondache_status::{MemberReport, MemberStatus};
+use rondache_status::{KeysByDatabase, MemberReport, MemberStatus};
 use rondache_system::clock;
 
 use crate::replication::Replication;
@@ -22,7 +22,7 @@ const FULL_REPORT_RATE_MEMBERS_MAX: usize = 8;
 fn own_report(node: &Node, replication: &Replication) -> MemberReport {
     let now_ms = clock::unix_ms();
     MemberReport {
-        keys: node.count_keys().owned,
+        keys: node.count_keys().by_database,
         reads: node.hits_and_misses(),
         memory_bytes: node.memory.used_bytes(),
         memory_bytes_max: node.settings.load().maxmemory_bytes,
@@ -64,15 +64,32 @@ impl Reports {
         }
         let report = own_report(node, replication);
         self.latest.insert(node.cluster.identity, (report, 0));
+        self.publish_keys_of_others(node, view);
         Some(report)
     }
 
     /// Stores another member's report, unless that member counts as dead.
-    pub(super) fn store_peer_report(&mut self, from: Identity, report: MemberReport, view: &View) {
+    pub(super) fn store_peer_report(&mut self, node: &Node, from: Identity, report: MemberReport, view: &View) {
         if view.is_alive(&from) {
             let skew_ms = report.now_ms.cast_signed().saturating_sub(clock::unix_ms().cast_signed());
             self.latest.insert(from, (report, skew_ms));
+            self.publish_keys_of_others(node, view);
         }
+    }
+
+    fn publish_keys_of_others(&self, node: &Node, view: &View) {
+        let mut sum = KeysByDatabase::default();
+        for (_, (report, _)) in self.latest.iter().filter(|(of, _)| **of != node.cluster.identity && view.is_alive(of))
+        {
+            let pairs = sum.as_flattened_mut().iter_mut().zip(report.keys.as_flattened());
+            pairs.for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+        }
+        *node.cluster.keys_of_others.lock() = sum;
+    }
+
+    /// How far the replicas of a member's slots were behind, by its last report.
+    pub(super) fn lag_ms_of(&self, member: &Identity) -> u64 {
+        self.latest.get(member).map_or(0, |(report, _)| report.lag_ms)
     }
 
     /// The bytes that the live members have sent to fill replicas.
@@ -83,7 +100,7 @@ impl Reports {
     /// Adds the reported values to a member's status.
     pub(super) fn fill_member_status(&self, identity: &Identity, member: &mut MemberStatus) {
         if let Some((report, skew_ms)) = self.latest.get(identity) {
-            member.keys = Some(report.keys);
+            member.keys = Some(report.keys.iter().map(|[all, ..]| all).sum());
             member.reads = Some(report.reads);
             member.memory_bytes = Some(report.memory_bytes);
             member.memory_bytes_max = Some(report.memory_bytes_max);

@@ -4,44 +4,35 @@
 //! loaded would not avoid that: a node that has loaded cannot know whether another has begun to serve since.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use rondache_cluster::{
     coordinator::FirstClaimKind,
-    proof::{FreshnessEvidence, SnapshotFile, StalenessReason, Verdict, judge_freshness},
+    proof::{FreshnessEvidence, StalenessReason, Verdict, judge_freshness},
     restart::{NodeRun, Offer, RestartMessage, RestoreSources, SlotBits},
-    storage::{Order, Storage},
 };
 use rondache_node::{Node, report::logging};
 use rondache_peers::{catalog::Catalog, problems, thread::net::JoinedAs};
-use rondache_protocol::bus::{
-    changes::{ALL_DATABASES, Change, ChangeList, Kind},
-    identity::{ClusterId, Identity},
-};
+use rondache_protocol::bus::identity::{ClusterId, Identity};
 use rondache_status::problems::DataLossKind;
 use rondache_store::DATABASES;
 use rondache_system::clock;
 use tokio::sync::{Mutex, oneshot};
 
-use super::coordination::{Coordination, Output, TICK};
+use super::coordination::{Coordination, Output};
 use crate::lifecycle::snapshots::{
-    files::{self, FoundSnapshot, LastRun, LastRunFiles, LoadScope, MissedStop},
+    files::{self, FoundSnapshot, LastRun, LastRunFiles, LoadScope},
     loading::{self, LoadError},
 };
 
 /// How often a restarting node announces to the members which slots its snapshot contains.
 const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
-/// A short wait with three uses. A restarting node that knows of no snapshot waits this long for former members, which
-/// may be starting too. A wait for members is reported as a problem after this time. And once all slots have owners,
-/// the node waits this long before it announces that.
+/// A restarting node that knows of no snapshot waits this long for former members, which may be starting too. A longer
+/// wait for members is reported as a problem.
 const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
-
-/// If loaded snapshots prove outdated, this node deletes the stale keys of each slot that it takes over, because the
-/// previous owner may not have done so yet. This cleanup ends once the node has taken over no slot for this long.
-const OUTDATED_KEY_CLEANUP_LINGER: Duration = Duration::from_secs(10);
 
 const REFUSED_SNAPSHOT_HINT: &str =
     "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
@@ -59,28 +50,13 @@ pub(super) struct Restart {
     last_offer_at: Instant,
     /// The slots that are being loaded, and the channel on which the loading thread reports success or failure.
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
-    phase: Phase,
-    /// The shutdown snapshot that this node has loaded.
-    loaded: Option<SnapshotFile>,
-    /// Set if the loaded snapshots have proved outdated: the slots whose strings and hashes this node has yet to
-    /// delete, and the time of the last such deletion.
-    outdated: Option<(BTreeSet<u16>, Instant)>,
-    /// The id of the last stop that this node has missed, and for which it has had the keys deleted.
-    last_missed_stop: Option<u64>,
-    /// The generations (start times) of all members seen since this node started. Bound: one per peer in `Routing`.
-    generations: BTreeSet<u64>,
+    /// Whether some slots have had no owner yet.
+    is_vacant: bool,
+    /// Whether this node has loaded the snapshot of a stop.
+    has_loaded: bool,
     /// The present content of the `.run` file: the id of this run (one process lifetime), and whether the node lacked
     /// a quorum.
     recorded: Arc<Mutex<Option<(NodeRun, bool)>>>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// Some slots have no owner yet.
-    Vacant,
-    /// Every slot has had an owner since this instant. The links to the other members may not be there yet.
-    Opened(Instant),
-    Over,
 }
 
 impl Restart {
@@ -95,11 +71,8 @@ impl Restart {
             offered: None,
             last_offer_at: clock::instant(),
             loading: None,
-            phase: Phase::Vacant,
-            loaded: None,
-            outdated: None,
-            last_missed_stop: None,
-            generations: BTreeSet::new(),
+            is_vacant: true,
+            has_loaded: false,
             recorded: Arc::default(),
         }
     }
@@ -116,12 +89,7 @@ impl Restart {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.phase == Phase::Over && !self.may_hold_outdated_keys()
-    }
-
-    /// Whether the deletion of outdated keys is under way.
-    pub(super) fn may_hold_outdated_keys(&self) -> bool {
-        self.outdated.is_some()
+        !self.is_vacant
     }
 }
 
@@ -143,96 +111,32 @@ impl Coordination {
 
     /// Whether a requested shutdown must wait until the restart is complete. This node's snapshot counts as outdated as
     /// soon as any member serves clients, so the next start could not use it. To keep the keys, the node must then
-    /// finish loading them, and save a new snapshot. It must also finish deleting outdated keys, or it would save them.
+    /// finish loading them, and save a new snapshot.
     pub(super) fn must_finish_restart(&self) -> bool {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
-        let has_keys =
-            restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.loaded.is_some();
+        let has_keys = restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.has_loaded;
         // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
         let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members();
-        if restart.phase == Phase::Vacant { has_keys && may_have_begun } else { restart.may_hold_outdated_keys() }
+        restart.is_vacant && has_keys && may_have_begun
     }
 
     pub(super) fn on_snapshot_offer(&mut self, from: Identity, offer: Offer) {
-        self.check_if_member_outdates_snapshot(&offer);
-        if self.restart.phase == Phase::Vacant && self.restart.offers.insert(from, offer).is_none() {
+        if self.restart.is_vacant && self.restart.offers.insert(from, offer).is_none() {
             self.restart.last_offer_at = clock::instant();
         }
     }
 
-    pub(super) fn on_member_restart_complete(&mut self, from: Identity, offer: &Offer) {
-        self.check_if_member_outdates_snapshot(offer);
-        self.restart.offers.remove(&from);
-    }
-
-    /// Checks whether a member that joins late has served clients since the cluster's snapshots were saved. If so, the
-    /// snapshots may lack its writes. All members then begin to delete the strings and hashes that they hold outside
-    /// whole databases.
-    fn check_if_member_outdates_snapshot(&mut self, offer: &Offer) {
-        let was_here = offer.served.is_some_and(|run| self.restart.generations.contains(&run.generation));
-        let (cluster, offers) = (self.restart.last_run_files.cluster, &[offer]);
-        let verdict = |file| {
-            judge_freshness(FreshnessEvidence::Saved { file, cluster, offers, is_vacant: true, awaits_members: false })
-        };
-        if !was_here && matches!(self.restart.loaded.as_ref().map(verdict), Some(Verdict::Flush(_))) {
-            self.broadcast(RestartMessage::Outdated);
-            self.begin_deleting_outdated_keys();
-        }
-    }
-
-    /// Lists in the catalog the members that took no part in the cluster's last stop, and checks whether this node is
-    /// listed. If so, its claims outrank restored ones, but no change list can tell it what clients deleted while it
-    /// was away. So all members delete their strings and hashes, as for outdated snapshots.
-    pub(super) fn check_for_missed_stop(&mut self) {
-        let (catalog, restart) = (&self.node.cluster.catalog, &mut self.restart);
-        if let Some(MissedStop { id, members }) =
-            restart.last_run_files.missed_stop.take_if(|_| catalog.read(Catalog::is_initialized))
-        {
-            catalog.record_missed_stop(&members, id);
-        }
-        let missed = catalog.stop_missed_by(&self.node.cluster.identity);
-        if missed.is_some() && missed != restart.last_missed_stop {
-            restart.last_missed_stop = missed;
-            tracing::warn!("this node was away while the cluster was stopped, so all strings and hashes are deleted");
-            self.broadcast(RestartMessage::Outdated);
-            self.begin_deleting_outdated_keys();
-        }
-    }
-
-    /// Handles a member's message that keys are outdated. The member repeats it while it deletes them.
-    pub(super) fn on_member_deleting_outdated_keys(&mut self) {
-        match &mut self.restart.outdated {
-            Some((_, active)) => *active = clock::instant(),
-            None => self.begin_deleting_outdated_keys(),
-        }
-    }
-
-    fn begin_deleting_outdated_keys(&mut self) {
-        self.restart.loaded = None;
-        let whole = (0..DATABASES).filter_map(|db| self.node.store.database(db).whole_slot());
-        self.node.cluster.problems.raise_loss(
-            DataLossKind::OldDatabases,
-            whole.filter(|slot| self.node.cluster.routing.is_mine(*slot)).count() as u64,
-            "a late member showed that it has served clients after the snapshots, so whole databases may be old",
-            "check your queues; the strings and hashes of the other databases are deleted",
-        );
-        self.restart.outdated = Some(((0..self.coordinator.table().slots()).collect(), clock::instant()));
-    }
-
     pub(super) fn tick_restart(&mut self) {
-        self.delete_outdated_keys();
         let restart = &mut self.restart;
-        restart.generations.extend(self.view.live().map(|member| member.info.identity.generation));
         // Do not go on with the restart if the node is leaving before it has served. Its snapshot then stays valid.
-        if self.departure.is_some() && self.node.snapshots.is_restarting() {
+        if !restart.is_vacant || self.departure.is_some() && self.node.snapshots.is_restarting() {
             return;
         }
         // Send no `Offer` until a standalone `dump.rdb` is loaded. That file provides all slots, which an `Offer`
         // cannot express. A joining node waits for the missing offer, and so claims none of the slots meanwhile.
         let has_all = restart.last_run_files.has_standalone_dump_to_load()
             || restart.last_run_files.is_alone && restart.loading.is_some();
-        let may_offer = restart.phase == Phase::Vacant && !has_all;
-        if may_offer && restart.offered.is_none_or(|at| clock::since(at) >= SNAPSHOT_OFFER_INTERVAL) {
+        if !has_all && restart.offered.is_none_or(|at| clock::since(at) >= SNAPSHOT_OFFER_INTERVAL) {
             restart.offered = Some(clock::instant());
             self.broadcast(RestartMessage::Offer(Box::new(self.restart.last_run_files.offer.clone())));
         }
@@ -244,21 +148,14 @@ impl Coordination {
             }
             return;
         }
-        match restart.phase {
-            Phase::Vacant if self.coordinator.table().is_complete() => self.complete_restart(),
-            Phase::Vacant => {
-                restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
-                let is_member_wait_over = self.is_member_wait_over();
-                self.discard_snapshot_if_outdated(!is_member_wait_over);
-                if is_member_wait_over {
-                    self.load_or_claim_own_slots();
-                }
-            }
-            Phase::Opened(at) if clock::since(at) >= BRIEF_MEMBER_WAIT => {
-                restart.phase = Phase::Over;
-                self.broadcast(RestartMessage::Opened(Box::new(self.restart.last_run_files.offer.clone())));
-            }
-            Phase::Opened(_) | Phase::Over => {}
+        if self.coordinator.table().is_complete() {
+            return self.complete_restart();
+        }
+        restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
+        let is_member_wait_over = self.is_member_wait_over();
+        self.discard_snapshot_if_outdated(!is_member_wait_over);
+        if is_member_wait_over {
+            self.load_or_claim_own_slots();
         }
     }
 
@@ -307,7 +204,7 @@ impl Coordination {
                 false,
             );
         };
-        self.restart.loaded = (found.load_scope() == LoadScope::Once).then(|| found.file.clone());
+        self.restart.has_loaded = found.load_scope() == LoadScope::Once;
         self.node.snapshots.publish_is_loading(true);
         let (node, slots, (done, outcome)) = (self.node.clone(), filled.clone(), oneshot::channel());
         self.outputs
@@ -324,7 +221,7 @@ impl Coordination {
             .iter()
             .filter(is_dropped)
             .for_each(|slot| self.node.store.with_slot_control(slot, |control| control.drop_unused_snapshot_keys()));
-        self.restart.loaded.take_if(|_| !is_loaded);
+        self.restart.has_loaded &= is_loaded;
         self.claim_vacant_slots(slots, is_loaded);
         self.node.snapshots.publish_is_loading(self.restart.is_alone());
     }
@@ -363,7 +260,7 @@ impl Coordination {
 
     /// Completes the restart and begins to serve. Called once every slot has an owner.
     fn complete_restart(&mut self) {
-        self.restart.phase = Phase::Opened(clock::instant());
+        self.restart.is_vacant = false;
         self.restart.offers.clear();
         self.node.snapshots.publish_awaits_members(false);
         self.discard_snapshot_if_outdated(false);
@@ -437,9 +334,9 @@ impl Coordination {
     /// Gives up loading the snapshot if the members' offers show that it may be outdated, or if every slot already has
     /// an owner.
     fn discard_snapshot_if_outdated(&mut self, awaits_members: bool) {
-        let Restart { last_run_files, offers, phase, .. } = &mut self.restart;
+        let Restart { last_run_files, offers, is_vacant, .. } = &mut self.restart;
         let Some(found) = last_run_files.snapshot.take() else { return };
-        let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *phase == Phase::Vacant);
+        let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *is_vacant);
         match judge_freshness(FreshnessEvidence::Saved {
             file: &found.file,
             cluster: last_run_files.cluster,
@@ -453,27 +350,6 @@ impl Coordination {
             }
             Verdict::Flush(doubt) => last_run_files.refuse(&self.node.settings.load(), &found.path, &doubt),
         }
-    }
-
-    /// Once the loaded snapshots have proved outdated, deletes the strings and hashes of each slot as soon as this node
-    /// owns it. Runs on every tick, because slots move when the member that revealed the outdated snapshots joins.
-    fn delete_outdated_keys(&mut self) {
-        let Some((pending, active)) = &mut self.restart.outdated else { return };
-        let flush = Change { hash: 0, seq: 0, age_ms: 0, db: ALL_DATABASES, kind: Kind::Flush };
-        let (list, now) = (Arc::new(ChangeList { changes: vec![flush], ..ChangeList::default() }), clock::instant());
-        let is_next = |slot: &u16| self.node.cluster.routing.is_mine(*slot) && clock::since(now) < TICK;
-        for slot in pending.extract_if(.., is_next) {
-            self.storage.execute_order(slot, Order::Merge(list.clone()));
-            *active = now;
-        }
-        if self.restart.phase == Phase::Vacant {
-            *active = now;
-        }
-        if pending.iter().any(|slot| self.node.cluster.routing.is_mine(*slot)) {
-            // Slots are left for the next tick. They may move first, to a member that had no link at the first message.
-            return self.broadcast(RestartMessage::Outdated);
-        }
-        self.restart.outdated.take_if(|(_, active)| now - *active >= OUTDATED_KEY_CLEANUP_LINGER);
     }
 }
 

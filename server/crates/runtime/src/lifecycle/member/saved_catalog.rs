@@ -11,7 +11,8 @@ use rondache_config::settings::Settings;
 use rondache_node::Node;
 use rondache_peers::{
     catalog::{
-        Change, ConfiguredHashes, Kind, SavedCatalog, cluster_version_in, explicitly_configured_items, put_user,
+        Catalog, Change, ConfiguredHashes, Kind, SavedCatalog, cluster_version_in, explicitly_configured_items,
+        put_user,
     },
     saved::{ClusterFile, catalog_path},
     version,
@@ -128,12 +129,8 @@ impl CatalogFile {
         if !is_known || is_default && self.written.is_none() {
             return Ok(());
         }
-        let unapplied = self.written.as_ref().filter(|_| {
-            !shared.is_founder()
-                && shared.read(|catalog| {
-                    catalog.unagreed_config_items().count() + catalog.items_removed_from_config().count() > 0
-                })
-        });
+        let unapplied =
+            self.written.as_ref().filter(|_| !shared.is_founder() && shared.read(Catalog::has_pending_config));
         let configured = unapplied.map_or(configured, |old| old.configured.clone());
         let cluster_version = cluster_version_in(changes.iter()).unwrap_or(version::FIRST_VERSION);
         let content = Content { cluster_version, configured, changes };

@@ -111,7 +111,7 @@ impl Coordination {
         (self.stop.step, self.stop.sent) = (Some((next, now)), None);
         if next == Step::Draining {
             tracing::info!("all members are stopping, so this node serves no more");
-            self.stop.is_cut_off = self.is_cut_off();
+            self.stop.is_cut_off = self.view.is_cut_off();
             let ended = self.view.standings().filter(|(_, standing)| *standing == Standing::Ended);
             self.stop.ended =
                 (!self.view.has_quorum()).then(|| ended.filter_map(|(member, _)| NodeRun::of(&member.info)).collect());
@@ -142,7 +142,7 @@ impl Coordination {
     /// could be outdated, records nothing and logs a warning.
     fn record_stop_outcome(&mut self, have_all_parked: bool) {
         let is_cut_off = self.stop.is_cut_off;
-        let awaits_proof = self.coordinator.awaits_proof() || self.restart.may_hold_outdated_keys();
+        let awaits_proof = self.coordinator.awaits_proof();
         if let Verdict::Flush(doubt) =
             judge_freshness(FreshnessEvidence::Stopping { have_all_parked, is_cut_off, awaits_proof })
         {

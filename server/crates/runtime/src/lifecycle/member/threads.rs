@@ -118,14 +118,17 @@ async fn wait_for_leave_request(node: &Node) {
     }
 }
 
-/// Sends the cluster thread's heartbeats to the freeze guard. While a worker is stalled, blocks the cluster thread, so
-/// that gossip stops and the other members declare this node dead.
+/// Sends the cluster thread's heartbeats to the freeze guard. While a worker is stalled or the node is withdrawn, blocks
+/// the cluster thread, so that gossip stops and the other members declare this node dead.
 pub(super) async fn run_freeze_guard_heartbeat(node: Arc<Node>) {
     let mut stalls = StallWatch::default();
     let period = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
     let mut ticks = node.activity.ticks(period);
     loop {
         stalls.block_while_stalled(&node);
+        if node.cluster.routing.is_clustered() {
+            node.block_while_withdrawn();
+        }
         node.record_freeze_guard_heartbeat();
         // Heartbeats may be rare on an idle node without other members, because its freeze guard is off. When a member
         // joins, the node is woken before the guard is turned on.

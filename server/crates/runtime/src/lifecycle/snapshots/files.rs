@@ -179,17 +179,9 @@ pub struct LastRunFiles {
     pub(crate) snapshot: Option<FoundSnapshot>,
     /// Why snapshots cannot be used.
     pub(crate) refusals: Vec<String>,
-    /// `None` if all members took part in the stop at which the snapshot was saved.
-    pub(crate) missed_stop: Option<MissedStop>,
-}
-
-/// A stop of the cluster in which some members took no part. If one of them is still running, it was cut off or frozen
-/// then, and lacks the last changes before that stop.
-#[derive(Clone, Debug)]
-pub(crate) struct MissedStop {
-    /// The same at all nodes that took part: the generation of the youngest.
-    pub(crate) id: u64,
-    pub(crate) members: Vec<Identity>,
+    /// The former members that took no part in the stop at which the snapshot was saved. If one of them is still
+    /// running, it was cut off or frozen then, and lacks the last changes before that stop.
+    pub(crate) missed_stop: Vec<Identity>,
 }
 
 impl LastRunFiles {
@@ -231,9 +223,7 @@ impl LastRunFiles {
                 let known = before.members.iter().map(|member| &member.info);
                 let took_part = |dir_id| header.members.iter().any(|run| Some(run.dir_id) == dir_id);
                 let missed = known.filter(|info| info.identity.generation < header.saved_ms && !took_part(info.dir_id));
-                let members = Vec::from_iter(missed.map(|info| info.identity));
-                let id = header.members.iter().map(|run| run.generation).max().unwrap_or(header.saved_ms);
-                last_run_files.missed_stop = (!members.is_empty()).then_some(MissedStop { id, members });
+                last_run_files.missed_stop = missed.map(|info| info.identity).collect();
             }
             if !has_successor {
                 if is_alone && disk::exists(&dump) {

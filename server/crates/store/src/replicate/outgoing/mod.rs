@@ -39,6 +39,9 @@ const FRAME_LEN_MAX: usize = 128 * 1024;
 /// replicated.
 pub const UNACKED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
+/// Writes wait for a replica that is behind by more than this. So a failover loses the writes of a second at most.
+pub const LAG_MS_MAX: u64 = 900;
+
 /// If more bytes than this are unacknowledged, the replica must not delay its acknowledgement.
 const DELAYED_ACK_BYTES_MAX: usize = 16 * 1024;
 
@@ -142,6 +145,7 @@ pub struct Outgoing {
     pub session: u64,
     acked: AtomicU64,
     is_replica_full: AtomicBool,
+    is_lagging: AtomicBool,
     /// Whether the replica's node has to compress values before it can take more keys. Slot copies to it pause
     /// meanwhile.
     pub is_replica_compressing: AtomicBool,
@@ -236,6 +240,7 @@ impl Outgoing {
             session: fastrand::u64(..),
             acked: AtomicU64::new(0),
             is_replica_full: AtomicBool::new(false),
+            is_lagging: AtomicBool::new(false),
             is_replica_compressing: AtomicBool::new(false),
             buffer: Mutex::new(buffer),
         })
@@ -343,6 +348,26 @@ impl Outgoing {
     #[must_use]
     pub fn is_replica_full(&self) -> bool {
         self.is_replica_full.load(Ordering::Relaxed)
+    }
+
+    /// Checks whether the replica is behind by more than [`LAG_MS_MAX`], and returns that. Call it several times a
+    /// second.
+    pub fn check_lag(&self, now_ms: u64) -> bool {
+        let is_lagging = self.lag(now_ms).ms > LAG_MS_MAX;
+        self.is_lagging.store(is_lagging, Ordering::Relaxed);
+        is_lagging
+    }
+
+    /// The result of the last [`Self::check_lag`].
+    #[must_use]
+    pub fn is_lagging(&self) -> bool {
+        self.is_lagging.load(Ordering::Relaxed)
+    }
+
+    /// Whether a client waits for an acknowledgement.
+    #[must_use]
+    pub fn holds_up_clients(&self) -> bool {
+        !self.buffer.lock().waiting.is_empty()
     }
 
     /// Wakes the sender if it is asleep.
@@ -526,7 +551,7 @@ impl Outgoing {
         let buffer = self.buffer.lock();
         let began_ms = match buffer.frames.front() {
             Some(frame) => Some(frame.began_ms),
-            None => (!buffer.open.is_empty()).then_some(buffer.open_began_ms),
+            None => (buffer.open.len() > FRAME_HEAD_LEN).then_some(buffer.open_began_ms),
         };
         StreamLag {
             records: buffer.records - buffer.records_acked,
@@ -594,8 +619,10 @@ impl SendBuffer {
     }
 
     fn begin_frame(&mut self, now_ms: u64) {
-        if self.open.is_empty() {
+        if self.open.len() <= FRAME_HEAD_LEN {
             self.open_began_ms = now_ms;
+        }
+        if self.open.is_empty() {
             self.open.extend_from_slice(&self.next.to_le_bytes());
         }
     }
