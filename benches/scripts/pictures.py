@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Draws the pictures of docs/placement.md and docs/avalanches.md from real nodes.
 
-    python3 benches/scripts/pictures.py RONDACHE placement|avalanche
+    python3 benches/scripts/pictures.py RONDACHE placement|avalanche|forecast
 
-The first grows a cluster to ten nodes. The second takes eleven minutes.
+The first grows a cluster to ten nodes. The second takes eleven minutes. The third takes three, and only prints figures.
 """
 import binascii
 import bisect
@@ -144,10 +144,10 @@ def placement():
     save("placement.svg", shapes, height=235)
 
 
-def store(client, keys):
+def store(client, keys, ttl_s=TTL_S):
     for at in range(0, len(keys), 2000):
         part = keys[at : at + 2000]
-        client("MSETEX", len(part), *(word for key in part for word in (key, b"v")), "EX", TTL_S)
+        client("MSETEX", len(part), *(word for key in part for word in (key, b"v")), "EX", ttl_s)
 
 
 def count_misses(port):
@@ -169,20 +169,46 @@ def count_misses(port):
 
 
 def avalanche():
-    percents, ports = {"no jitter": 0, "10 % jitter (the default)": 10, "50 % jitter": 50}, range(7821, 7824)
+    percents, ports = {"no jitter": 0, "10 % jitter": 10, "50 % jitter": 50}, range(7821, 7824)
     for port, percent in zip(ports, percents.values()):
-        start(port, f"--ttl-jitter={percent}", "--ttl-jitter-min-size=0")
+        start(port, f"--ttl-jitter={percent}", "--ttl-jitter-keys=all")
         settle([port])
     with concurrent.futures.ProcessPoolExecutor(len(ports)) as pool:
         runs = dict(zip(percents, pool.map(count_misses, ports)))
     for label, misses in runs.items():
         print(f"{label}: {max(misses) // STEP_S:,} queries a second in the worst {STEP_S} s, {sum(misses):,} in all")
-    title = f"Queries a second at the database: {len(KEYS):,} keys with a TTL of {TTL_S} s"
+    title = f"Queries a second at the database: {len(KEYS):,} keys with a TTL of {TTL_S} s, under ttl-jitter-keys all"
     series = [[((at + 0.5) * STEP_S, count / STEP_S) for at, count in enumerate(misses)] for misses in runs.values()]
     shapes = plot(title, "seconds since the keys were written", range(0, WATCH_S + 1, 60), range(0, 10_001, 2000), series)
     save("avalanche.svg", shapes, runs)
 
 
+def watch_forecast(prefix, follows):
+    """Fills keys with a TTL of 90 s, and reads 7,000 a second. Prints the forecast, and the worst second of each TTL."""
+    client, keys = Client(7821), [b"%b%d" % (prefix.encode(), number) for number in range(len(KEYS))]
+    store(client, keys, 90)
+    for turn in range(2):
+        misses, began = collections.Counter(), time.monotonic()
+        for step in range(50 * 98):
+            missed = client.missing(random.choices(keys, k=140))
+            misses[time.strftime("%X", time.gmtime())] += len(missed)
+            store(client, missed, 90)
+            if (turn, step) == (0, 50 * 10):
+                avalanches = json.loads(client("RONDACHE", "ADVISE"))["forecast"]["avalanches"]
+                for advice in next(it for it in avalanches if it["prefix"] == prefix)["advice"][: 3 if follows else 1]:
+                    print(advice["text"], advice["command"] and (advice["command"], client(*advice["command"].split())))
+            time.sleep(max(0, began + step / 50 - time.monotonic()))
+        print(prefix, "worst second and its loads:", *misses.most_common(1)[0], flush=True)
+
+
+def forecast():
+    for port in range(7821, 7824):
+        start(port, "--join=127.0.0.1:7821")
+    settle(range(7821, 7824))
+    with concurrent.futures.ProcessPoolExecutor(2) as pool:
+        list(pool.map(watch_forecast, ["ignored:", "followed:"], [False, True]))
+
+
 if __name__ == "__main__":
     with cleanup:
-        {"placement": placement, "avalanche": avalanche}[sys.argv[2]]()
+        {"placement": placement, "avalanche": avalanche, "forecast": forecast}[sys.argv[2]]()

@@ -17,7 +17,7 @@ assert(TEST_NODE_BINARY && TEST_NODE_MODULES, "set TEST_NODE_BINARY and TEST_NOD
 const require = createRequire(import.meta.url);
 const { chromium } = require(resolve(TEST_NODE_MODULES, "playwright-core"));
 const { Redis } = require(resolve(TEST_NODE_MODULES, "ioredis"));
-const run = promisify(execFile);
+export const run = promisify(execFile);
 
 export const PATIENCE_MS = 60_000;
 const HOST = "127.0.0.1";

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { after, before, describe, test } from "node:test";
 
-import { Cluster, PATIENCE_MS, popular, startChromium } from "./cluster.mjs";
+import { Cluster, PATIENCE_MS, popular, run, startChromium } from "./cluster.mjs";
 
 const PASSWORD = "pässword: 1";
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -78,6 +78,25 @@ describe("members", () => {
   const cluster = new Cluster();
   before(() => startThree(cluster));
   after(() => cluster.stop());
+
+  test("a coming avalanche is drawn and announced, until its commands are sent", () => visit(cluster.nodes[1].url, async (page) => {
+    const [client, keys] = [cluster.client(), Array.from({ length: 30_000 }, (_, id) => `price:${id}`)];
+    const deadline_ms = Date.now() + 600_000;
+    await Promise.all(keys.map((key) => client.set(key, "9.90", "PXAT", deadline_ms)));
+    await during(() => client.mget(Array.from({ length: 2000 }, () => keys[popular(keys.length, 1)])), async () => {
+      await see(page, "#avalanches", /About [23]\d,000 keys of price: expire between/);
+      await see(page, "#coming .values", /\dk.*expected loads/);
+      await see(page, "#avalanches .command", "EARLY");
+    });
+    await see(page, "#health .note.ok");
+    assert.match((await run(process.env.TEST_NODE_BINARY, ["doctor", "--node", cluster.nodes[2].address])).stdout, /note: About/);
+    const metrics = async () => (await fetch(`${cluster.nodes[0].url}metrics`, { signal })).text();
+    const signal = AbortSignal.timeout(PATIENCE_MS);
+    while (!/^rondache_predicted_avalanche_loads_per_second [1-9]/m.test(await metrics())) await nextPoll(page, "overview");
+    for (const line of await page.locator("#avalanches .command code").allInnerTexts()) await client.call(...line.split(" "));
+    await page.locator("#avalanches").waitFor({ state: "hidden" });
+    await client.flushall();
+  }));
 
   test("an open page shows a node that dies, and one that joins", () => visit(cluster.nodes[0].url, async (page) => {
     await see(page, "#health .note.ok");

@@ -1,4 +1,4 @@
-// Makes docs/console.png and docs/console-size.png from real nodes under the traffic of a small shop. It takes five minutes.
+// Makes docs/console*.png from real nodes under the traffic of a small shop. It takes six minutes.
 //
 //     . .ci/setup && cargo build --release && TEST_NODE_BINARY=target/release/rondache node cluster-tests/console/screenshot.mjs
 //
@@ -41,6 +41,26 @@ async function save(page, name) {
   await page.screenshot({ path: fileURLToPath(new URL(`../../docs/${name}`, import.meta.url)), fullPage: true });
 }
 
+/** A deployment stores all prices within four seconds, and clients read 7,000 a second. */
+async function saveForecast(browser) {
+  const cluster = new Cluster();
+  const { url } = await cluster.add("cache-1");
+  const client = cluster.client();
+  for (let first = 0; first < 100_000; first += 1000) {
+    await Promise.all([sleep(40), ...Array.from({ length: 1000 }, (_, at) => client.set(`price:${first + at}`, "9.90", "EX", 150))]);
+  }
+  for (let round = 0; round < 400; round++) {
+    await Promise.all([sleep(100), client.mget(Array.from({ length: 700 }, () => `price:${popular(100_000, 1)}`))]);
+  }
+  const page = await browser.newPage({ viewport: { width: 1100, height: 900 } });
+  await page.goto(url);
+  await page.locator("#coming").screenshot({ path: fileURLToPath(new URL("../../docs/console-forecast.png", import.meta.url)) });
+  cluster.stop();
+}
+
+const browser = await startChromium();
+await saveForecast(browser);
+
 const cluster = new Cluster({ options: ["--cluster-name", "shop"] });
 for (const [at, zone] of ["a", "b", "c"].entries()) await cluster.add(`cache-${at + 1}`, "--zone", `zone-${zone}`, "--maxmemory", "64mb");
 await cluster.settle();
@@ -53,7 +73,6 @@ const visitors = Array.from({ length: CONNECTIONS }, async (_, at) => {
 });
 await sleep(SMALL_MS);
 
-const browser = await startChromium();
 const page = await browser.newPage({ viewport: { width: 1280, height: 600 } });
 await page.goto(`${cluster.nodes[0].url}#size`);
 await page.locator("#curve svg").waitFor();

@@ -6,7 +6,9 @@
 //! | `gossip` | up to a thousand members that only exchange gossip |
 //! | `models` | the protocols of one slot, through every state up to a bound |
 //! | `churn` | the placement, through long series of joins and leaves |
+//! | `avalanches` | one node and its clients, through the avalanches that it forecasts |
 
+mod avalanches;
 mod churn;
 mod clusters;
 mod gossip;

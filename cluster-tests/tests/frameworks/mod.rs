@@ -162,6 +162,17 @@ fn frameworks_work_on_one_node() {
     }
 }
 
+#[test]
+fn locks_counters_renewals_and_tags_stay_exact_when_all_keys_get_jitter() {
+    let node = NodeProcess::start_standalone(&["--ttl-jitter-keys", "all"]);
+    for path in ["python/exact_ttls_app.py", "node/redlock.js", "node/rate_limiter.js", "python/cashews_app.py"] {
+        let Some(result) = Application::new(path).run(&url(&node, SPREAD_DB), &[], || ()) else { return };
+        // Only the last one stores cached values. It checks that their tags outlive them.
+        let is_exact = node.connect_raw().query_text("INFO stats").contains("ttls_jittered:0\r");
+        assert_eq!((result, is_exact), (Ok(()), !path.contains("cashews")), "{path}");
+    }
+}
+
 fn check_queues_survive_owner_death(db: u8) {
     check_each_application(|application| {
         let key = application.queue_key.filter(|_| db == WHOLE_DB || !application.needs_whole_db)?;

@@ -24,7 +24,7 @@ pub(crate) const QUEUED_KEY_PRESSES_MAX: usize = 16;
 /// The index of `nothing` in `LOG_LEVELS`. Logging is off, because the scenes cause faults on purpose.
 const LOG_LEVEL_OFF: usize = 4;
 
-const MENU: &str = "\n[s] a stampede   [k] kill a node   [j] a node joins   [t] TTL jitter   [q] quit\n";
+const MENU: &str = "\n[a] an avalanche   [s] a stampede   [k] kill a node   [j] a node joins   [q] quit\n";
 
 /// Why the demo or one of its scenes has ended early.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub(crate) fn run(demo: DemoOptions, keys: SyncSender<u8>, pressed: &Receiver<u8
             b's' => stage.play_stampede_scene(take),
             b'k' => stage.play_kill_scene(),
             b'j' => stage.play_join_scene(),
-            b't' => stage.play_jitter_scene(),
+            b'a' => stage.play_avalanche_scene(),
             _ => continue,
         };
         played.unwrap_or_else(print_line);

@@ -1,7 +1,6 @@
 //! The scenes of the demo. Their clients use real sockets and plain GET and SET, and every figure is measured.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Barrier,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -16,7 +15,6 @@ use rondache_cli::{
     client::{Client, ClientError},
     render,
 };
-use rondache_protocol::resp::value::Value;
 
 use super::{DemoCluster, DemoError, print_line};
 
@@ -28,11 +26,11 @@ const QUERY_TIME: Duration = Duration::from_millis(200);
 
 /// The number of values that a scene stores.
 const VALUES_PER_SCENE: usize = 1000;
-/// The values that show TTL jitter have this length in bytes, and this TTL. A bar of their chart is
-/// `TTL_BUCKET_WIDTH_S` wide.
-const PAGE_LEN: usize = 1024;
-const PAGE_TTL_S: i64 = 600;
-const TTL_BUCKET_WIDTH_S: i64 = 10;
+/// The TTL of the values in an avalanche, and its jitter. It is far above the default, because the TTL is so short.
+const PRICE_TTL_S: u64 = 16;
+const PRICE_JITTER_PERCENT: u64 = 50;
+/// A bar of the avalanche's chart has this many characters if all values are loaded in its second.
+const BAR_WIDTH: usize = 32;
 
 /// How long a scene waits for the cluster, and how often it checks.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -202,31 +200,43 @@ impl DemoCluster {
         Ok(())
     }
 
-    /// Stores values with one TTL, and draws the TTLs that they got.
-    pub(super) fn play_jitter_scene(&self) -> Result<(), DemoError> {
-        let mut client = self.client()?;
-        let (page, ttl) = ("x".repeat(PAGE_LEN), PAGE_TTL_S.to_string());
-        let mut bars = BTreeMap::<i64, usize>::new();
-        for key in (0..VALUES_PER_SCENE).map(|number| format!("page:{number}")) {
-            client.query(&["SET", &key, &page, "EX", &ttl])?;
-            if let Value::Integer(ttl_ms) = client.query(&["PTTL", &key])? {
-                // Jitter shortens a TTL by at most 10 %. A lower result only means that PTTL ran late. Round it up to
-                // 90 % of the TTL, so that the chart gets no extra bar.
-                let ttl_s = ((ttl_ms - 1) / 1000).max(PAGE_TTL_S / 10 * 9);
-                *bars.entry(ttl_s / TTL_BUCKET_WIDTH_S * TTL_BUCKET_WIDTH_S).or_default() += 1;
+    /// Stores two families of values with one TTL, of which one gets jitter. Then reads them all once a second, and draws
+    /// the misses.
+    pub(super) fn play_avalanche_scene(&self) -> Result<(), DemoError> {
+        let (mut client, ttl) = (self.client()?, PRICE_TTL_S.to_string());
+        let rule = format!("SHIELD SET spread: LEASE 0 JITTER {PRICE_JITTER_PERCENT}");
+        client.query(&Vec::from_iter(rule.split(' ')))?;
+        print_line(format_args!(
+            "A deployment caches {VALUES_PER_SCENE} prices, each with EX {ttl}. Clients read them all once a second, and \
+             query the database after a miss. These are the queries:\n\n        {:<BAR_WIDTH$}       with \
+             {PRICE_JITTER_PERCENT} % of TTL jitter",
+            "as with Redis"
+        ));
+        let families =
+            ["exact", "spread"].map(|name| Vec::from_iter((0..VALUES_PER_SCENE).map(|id| format!("{name}:{id}"))));
+        families.iter().flatten().try_for_each(|key| client.query(&["SET", key, "9.90", "EX", &ttl]).map(drop))?;
+        let (began, mut peaks) = (Instant::now(), [0; 2]);
+        for second in 1..=PRICE_TTL_S + 1 {
+            thread::sleep(Duration::from_secs(second).saturating_sub(began.elapsed()));
+            let mut line = format!("  {second:>2} s  ");
+            for (keys, peak) in families.iter().zip(&mut peaks) {
+                let mut queries = 0;
+                for key in keys {
+                    if client.query(&["GET", key])?.as_bytes().is_none() {
+                        queries += client.query(&["SET", key, "9.90", "EX", &ttl]).map(|_| 1)?;
+                    }
+                }
+                *peak = queries.max(*peak);
+                let bar = format!("{} {queries}", "█".repeat((queries * BAR_WIDTH).div_ceil(VALUES_PER_SCENE)));
+                line += &format!("{:<1$}", bar.trim_start(), BAR_WIDTH + 7);
             }
+            print_line(line.trim_end());
         }
         print_line(format_args!(
-            "{VALUES_PER_SCENE} values of {PAGE_LEN} bytes were just SET with EX {ttl}. They expire in:\n"
+            "\nThe worst second had {} queries without jitter, and {} with it.\nLonger TTLs need less jitter. \
+             This gives your own keys 10 %: CONFIG SET ttl-jitter-keys all",
+            peaks[0], peaks[1]
         ));
-        for (from_s, count) in bars {
-            print_line(format_args!(
-                "  {from_s} to {} s  {} {count}",
-                from_s + TTL_BUCKET_WIDTH_S,
-                "█".repeat(count / 8)
-            ));
-        }
-        print_line("\nValues below 512 bytes, locks, EXPIRE and scripts get no jitter, but exactly their TTL.");
         Ok(())
     }
 }

@@ -62,7 +62,7 @@ fn markers_locks_counters_and_renewals_get_their_whole_ttl() {
 
 #[test]
 fn short_ttls_points_in_time_and_fields_get_no_jitter() {
-    let node = NodeProcess::start_standalone(&["--ttl-jitter", "100", "--ttl-jitter-min-size", "0"]);
+    let node = NodeProcess::start_standalone(&["--ttl-jitter", "100", "--ttl-jitter-keys", "all"]);
     let mut wire = node.connect_raw();
     for line in
         ["SET a v PX 9999", "SET b v EXAT 33177117420", "HSETEX h EX 1000 FIELDS 1 f v", "HEXPIRE h 2000 FIELDS 1 f"]
@@ -73,19 +73,27 @@ fn short_ttls_points_in_time_and_fields_get_no_jitter() {
 }
 
 #[test]
-fn rule_adds_jitter_for_short_values_and_first_expire_but_not_for_locks() {
-    for rule in ["SHIELD SET page:", "SHIELD SET page: LEASE 0"] {
+fn named_keys_get_jitter_for_short_values_and_first_expire_but_not_for_locks_or_counters() {
+    for rule in [
+        "SHIELD SET page:",
+        "SHIELD SET page: LEASE 0",
+        "CONFIG SET ttl-jitter-keys all",
+        "CONFIG SET ttl-jitter-keys page:",
+    ] {
         let node = NodeProcess::start_standalone(&[]);
         let mut wire = node.connect_raw();
         wire.assert_reply(rule, "+OK|");
-        let cases: [(&[&str], bool); 9] = [
+        let cases: [(&[&str], bool); 12] = [
             (&["SET KEY v EX 1000"], true),
             (&["SET KEY v", "EXPIRE KEY 1000"], true),
             (&["HSET KEY f v", "EXPIRE KEY 1000"], true),
-            (&["GET KEY ", "SET KEY v NX EX 1000"], !rule.ends_with("LEASE 0")),
+            (&["GET KEY ", "SET KEY v NX EX 1000"], rule == "SHIELD SET page:"),
             (&["SET KEY v NX EX 1000"], false),
             (&["SETNX KEY v", "EXPIRE KEY 1000"], false),
             (&["SET KEY v EX 500", "EXPIRE KEY 1000"], false),
+            (&["INCR KEY ", "EXPIRE KEY 1000"], false),
+            (&["HINCRBY KEY f 1", "HSET KEY g v", "EXPIRE KEY 1000"], false),
+            (&["INCRBYFLOAT KEY 0.5", "EXPIRE KEY 1000"], false),
             (&["SADD KEY v", "EXPIRE KEY 1000"], false),
             (&["EVAL redis.call('SET',KEYS[1],'v','EX',1000) 1 KEY "], false),
         ];
@@ -96,8 +104,25 @@ fn rule_adds_jitter_for_short_values_and_first_expire_but_not_for_locks() {
 }
 
 #[test]
-fn longest_matching_rule_decides_on_jitter() {
-    let node = NodeProcess::start_standalone(&["--shield-rules", "session: LEASE 0 JITTER 0 session:guest: LEASE 0"]);
-    assert!(!is_jittered(&mut node.connect_raw(), "session:", &["SETEX KEY 1000 BIG"]));
-    assert!(is_jittered(&mut node.connect_raw(), "session:guest:", &["SETEX KEY 1000 BIG"]));
+fn longest_prefix_decides_on_jitter_and_only_a_rule_overrides_keep() {
+    let node = NodeProcess::start_standalone(&[
+        "--shield-rules=rule: LEASE 0 JITTER 0 rule:on: LEASE 0 kept:rule: LEASE 0",
+        "--ttl-jitter-keys=all off:on: rule:named: kept:named: except off: rule:on:off:",
+        "--keep=9 kept:",
+    ]);
+    let mut wire = node.connect_raw();
+    for (expected, prefixes) in
+        [(true, "k off:on: rule:on: rule:named: kept:rule:"), (false, "off: rule: rule:on:off: kept: kept:named:")]
+    {
+        for prefix in prefixes.split(' ') {
+            assert_eq!(is_jittered(&mut wire, prefix, &["SETEX KEY 1000 BIG"]), expected, "{prefix}");
+        }
+    }
+    assert!(!is_jittered(&mut wire, "k", &["SELECT 9", "SETEX KEY 1000 BIG"]));
+    for mistake in ["yes", "all exept k:", "all except 'k:'", "a:,b:"] {
+        assert!(
+            wire.query(&["CONFIG", "SET", "ttl-jitter-keys", mistake]).is_some_and(|it| it.as_error().is_some()),
+            "{mistake}"
+        );
+    }
 }

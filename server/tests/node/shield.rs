@@ -356,7 +356,9 @@ const FRAMEWORK_COMMANDS_AFTER_MISS: [(&str, &[&str]); 5] = [
 fn commands_of_each_framework_renew_a_due_key() {
     for (framework, lines) in FRAMEWORK_COMMANDS_AFTER_MISS {
         let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
-        ["GET page:1", "SET page:1 old", "EXPIRE page:1 9"].iter().for_each(|line| call::<()>(&mut client, line));
+        ["GET page:1", "SET page:1 old EX 100", "EXPIRE page:1 9"]
+            .iter()
+            .for_each(|line| call::<()>(&mut client, line));
         assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
         assert_eq!(call::<String>(&mut node.connect(), "GET page:1"), "old");
         for line in lines {

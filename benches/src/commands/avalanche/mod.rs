@@ -125,7 +125,7 @@ fn with_jitter(spec: &ServerSpec, percent: u32) -> ServerSpec {
         Dialect::Rondache => {
             let percent = percent.to_string();
             let arguments =
-                ["--ttl-jitter", &percent, "--ttl-jitter-min", "1s", "--ttl-jitter-min-size", "0"].map(str::to_owned);
+                ["--ttl-jitter", &percent, "--ttl-jitter-min", "1s", "--ttl-jitter-keys", "all"].map(str::to_owned);
             spec.with_arguments(&arguments)
         }
         Dialect::Redis | Dialect::Verbatim => spec.clone(),

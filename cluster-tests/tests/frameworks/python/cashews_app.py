@@ -13,7 +13,7 @@ loaded = []
 @cache(ttl="1h", key="page:{number}", tags=["section:{section}"])
 async def page(number, section):
     loaded.append(number)
-    # Pages lie on both sides of `ttl-jitter-min-size`.
+    # Pages lie on both sides of 512 bytes, from which any value gets jitter.
     return section.ljust(30 * number)
 
 

@@ -16,7 +16,10 @@ export class TimeChart {
   #moment = html("small");
   #area = html("div.plot", { "aria-hidden": true });
 
-  /** `series` has a `{ field, label, color }` for each line. `format` is for values, `tick` for the axis. `max` fixes the axis. */
+  /**
+   * `series` has a `{ field, label, color }` for each line. `format` is for values, `tick` for the axis. `max` fixes the axis.
+   * A chart with `isForecast` shows its peaks in place of its last values.
+   */
   constructor(parent, options) {
     this.#options = options;
     parent.append(html("section.card", { title: options.hint }, html("h2", {}, options.title, this.#moment), this.#values, this.#area));
@@ -34,32 +37,32 @@ export class TimeChart {
   }
 
   #showValues() {
-    const { series, format } = this.#options;
+    const { series, format, isForecast } = this.#options;
     const pointed = this.#history[this.#plot?.cursor.idx];
-    const point = pointed ?? this.#history.at(-1);
-    fill(this.#moment, pointed && clock(pointed.at_ms));
+    const usual = (field) => (isForecast ? Math.max(0, ...this.#history.map((point) => point[field])) : this.#history.at(-1)?.[field]);
+    fill(this.#moment, pointed ? clock(pointed.at_ms) : isForecast && "at the peak");
     fill(this.#values, series.map(({ field, label, color }) =>
-      html("p", {}, html("strong", {}, format(point?.[field])), html(`span.swatch.${color}`, {}, label))));
+      html("p", {}, html("strong", {}, format(pointed ? pointed[field] : usual(field))), html(`span.swatch.${color}`, {}, label))));
   }
 
   #createPlot() {
-    const { series, tick, max } = this.#options;
+    const { series, tick, max, isForecast } = this.#options;
     const font = `11px ${getComputedStyle(document.body).fontFamily}`;
     const axis = { font, stroke: cssColor("muted"), ticks: { show: false }, grid: { stroke: cssColor("line"), width: 1 } };
     const line = ({ color }) => ({ stroke: cssColor(color), fill: cssColor(color, "18"), width: 1.5, points: { show: false } });
     const timeRange = () => {
       const end = (this.#history.at(-1)?.at_ms ?? Date.now()) / 1000;
-      return [Math.min((this.#history[0]?.at_ms ?? Infinity) / 1000, end - SPAN_MIN_S), end];
+      return [Math.min((this.#history[0]?.at_ms ?? Infinity) / 1000, end - (isForecast ? 0 : SPAN_MIN_S)), end];
     };
     return new uPlot({
       width: this.#area.clientWidth,
       height: HEIGHT,
       padding: [8, 14, 0, 0],
       legend: { show: false },
-      cursor: { y: false, drag: { x: false }, points: { show: false }, sync: { key: "time" } },
+      cursor: { y: false, drag: { x: false }, points: { show: false }, sync: { key: isForecast ? "future" : "time" } },
       scales: { x: { range: timeRange }, y: { range: (_plot, _lowest, highest) => [0, max ?? Math.max(highest * 1.15, 1)] } },
       axes: [
-        { ...axis, size: 22, space: 55, incrs: [60, 120, 300, 600, 900, 1800, 3600], values: "{HH}:{mm}", grid: { show: false } },
+        { ...axis, size: 22, space: 55, incrs: [60, 120, 300, 600, 900, 1800, 3600, 10_800, 43_200], values: "{HH}:{mm}", grid: { show: false } },
         { ...axis, size: 48, space: 24, values: (_plot, ticks) => ticks.map((value) => (value === 0 ? "0" : tick(value))) },
       ],
       series: [{}, ...series.map(line)],

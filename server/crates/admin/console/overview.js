@@ -1,4 +1,4 @@
-// The first screen: health, charts, the ring, members and events.
+// The first screen: health, charts, the forecast, the ring, members and events.
 
 import { TimeChart } from "./charts.js";
 import {
@@ -6,6 +6,7 @@ import {
   wholePercent,
 } from "./dom.js";
 import { ring } from "./ring.js";
+import { adviceItem } from "./size.js";
 
 const COLORS = ["blue", "teal", "violet", "amber", "pink", "green", "cyan", "brown"];
 const LEVEL_OF_STATE = { active: "ok", joining: "busy", leaving: "busy", suspect: "warn", dead: "bad" };
@@ -32,6 +33,14 @@ const charts = [
   },
 ].map((options) => new TimeChart(byId("charts"), options));
 
+const forecastChart = new TimeChart(byId("coming"), {
+  title: "Coming expirations", format: compact, tick: compact, isForecast: true, hint: "Cached values only, estimated from a sample",
+  series: [
+    { field: "keys_per_s", label: "keys expire per second", color: "violet" },
+    { field: "loads_per_s", label: "expected loads per second", color: "amber" },
+  ],
+});
+
 /** By name, so that a member keeps its colour while others come and go. */
 const colors = new Map();
 
@@ -50,6 +59,10 @@ export function showOverview(overview) {
   fill(byId("members"), memberTable(sorted));
   fill(byId("events"), eventList(overview.events));
   for (const chart of charts) chart.show(overview.history);
+  const { steps, avalanches } = overview.forecast;
+  byId("coming").hidden = steps.length === 0;
+  fill(byId("avalanches"), avalanches.map(({ advice }) => note("warn", html("ul.advice", {}, advice.map(adviceItem)))));
+  if (steps.length > 0) forecastChart.show(steps);
 }
 
 /** A remedy has its commands in single quotes, or at its end after a colon. */

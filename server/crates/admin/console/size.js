@@ -36,7 +36,7 @@ export function showSize(report) {
 }
 
 /** A sentence has the names of families in backticks. */
-function adviceItem({ level, text, command: line }) {
+export function adviceItem({ level, text, command: line }) {
   const parts = text.replaceAll(" %", "\u00a0%").split("`").map((part, at) => (at % 2 === 0 ? part : html("code", {}, part)));
   return html("li", {}, status(level, html("span", {}, parts)), line && command(line));
 }

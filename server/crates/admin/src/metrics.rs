@@ -157,11 +157,17 @@ fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     Ok(())
 }
 
-/// Writes the predicted hit ratios at other cluster sizes. Figures by key pattern are left out, because only logged-in
-/// users may see names of keys.
+/// Writes the coming peak, and the hit ratios at other cluster sizes. Figures by key pattern are left out, because only
+/// logged-in users may see names of keys.
 fn write_prediction_metrics(out: &mut MetricsWriter, node: &Node, status: &ClusterStatus) -> fmt::Result {
     let pulses = status
-        .recent_traffic_of_members(RecentTraffic { observed: node.collect_advice_stats(), ..RecentTraffic::default() });
+        .recent_traffic_of_members(RecentTraffic { observed: node.collect_advice_stats(), ..node.survey.pulse() });
+    let peak: u64 = pulses.iter().map(|pulse| pulse.avalanche_loads_per_s).sum();
+    out.gauge(
+        "predicted_avalanche_loads_per_second",
+        "The cluster's misses at the peak of a coming avalanche, or 0.",
+        peak,
+    )?;
     let advice = Advice::predict(node.cluster_shape(), &Vec::from_iter(pulses.iter().map(|pulse| pulse.observed)));
     let each = |of: fn(&Scenario) -> f64| advice.scenarios.iter().map(move |it| (it.name.name(), of(it)));
     out.gauges("predicted_hit_ratio", "The cluster's hit ratio at another size.", "size", each(|it| it.hit_ratio))?;

@@ -1,4 +1,5 @@
-//! Turns the samples of all members into a prediction for other sizes of the cluster, and into advice.
+//! Turns the samples of all members into a prediction for other sizes of the cluster, a forecast of avalanches, and
+//! advice.
 //!
 //! [`rondache_vocabulary::sample`] simulates caches of other sizes on a sample of the keys. Only the *change* in misses is
 //! taken from it, and added to the real misses, because the sample's own hit ratio depends on which hot keys it happens
@@ -7,17 +8,24 @@
 //! The change is a difference, not a ratio. With a ratio, one hot key that is always missing would promise gains that
 //! no size brings.
 
+mod forecast;
+mod remedies;
 mod sentences;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
-use rondache_vocabulary::sample::{self, SIMULATED_SIZES, SimulatedMisses};
+use rondache_vocabulary::{
+    sample::{self, SHRINK_SIMULATION_BYTES_MIN, SIMULATED_SIZES, SimulatedMisses},
+    shield::rules::{Options, Rules},
+};
 use serde::{Deserialize, Serialize};
 
-pub use self::sentences::{format_bytes, format_count, format_percent};
-use rondache_vocabulary::sample::SHRINK_SIMULATION_BYTES_MIN;
+pub use self::{
+    forecast::{Avalanche, Forecast},
+    sentences::{format_bytes, format_count, format_percent, suggests_other_than_cached_values},
+};
 
 /// The minimum number of reads for a prediction.
 const PREDICTION_READS_MIN: u64 = 10_000;
@@ -267,6 +275,8 @@ pub struct Advice {
     pub families: Vec<KeyFamilyStats>,
     /// The number of key families that the user may not see.
     pub hidden_families: usize,
+    /// The coming expirations and avalanches.
+    pub forecast: Forecast,
     /// The conclusions, in words.
     pub advice: Vec<Recommendation>,
     /// The names of the members whose samples are missing.
@@ -277,8 +287,20 @@ pub struct Advice {
 pub struct ReportContext<'a> {
     /// Whether the user may see the key family with this name.
     pub may_see: &'a dyn Fn(&str) -> bool,
-    /// Whether a rule of the shield protects the keys with this prefix.
-    pub is_shielded: &'a dyn Fn(&str) -> bool,
+    /// The rules of the shield.
+    pub rules: &'a Rules,
+    /// Prints a rule's options for `SHIELD SET`, each after a blank.
+    pub show_options: fn(&Options) -> String,
+    /// The jitter of the keys with this prefix, if the settings name them.
+    pub jitter_percent: &'a dyn Fn(&str) -> Option<u8>,
+    /// The prefixes that are kept, or exempt from jitter.
+    pub exempt_prefixes: Vec<&'a [u8]>,
+    /// The setting `ttl-jitter`.
+    pub ttl_jitter_percent: u8,
+    /// The end of `ttl-jitter-keys`, such as `" except session:"`. `None`: the user may not see all keys.
+    pub jitter_exceptions: Option<String>,
+    /// The Unix time.
+    pub now_ms: u64,
     /// The address at which a new node can join.
     pub seed: String,
 }
@@ -391,7 +413,7 @@ impl Advice {
             keys_never_read: family.keys_never_read,
             stampedes: family.stampedes,
             causes: MissCauses::from_families([family].into_iter()),
-            is_shielded: (reader.is_shielded)(prefix),
+            is_shielded: reader.rules.protecting_rule(prefix.as_bytes()).is_some(),
         };
         self.families = merged.iter().map(family).filter(|it| it.name == "*" || (reader.may_see)(&it.name)).collect();
         self.hidden_families = merged.len() - self.families.len();

@@ -52,7 +52,7 @@ pub(super) fn scenario_label(size: ScenarioSize, nodes: usize) -> String {
     }
 }
 
-fn recommendation(level: Severity, text: String, command: Option<String>) -> Recommendation {
+pub(super) fn recommendation(level: Severity, text: String, command: Option<String>) -> Recommendation {
     Recommendation { level, text, command }
 }
 
@@ -176,12 +176,21 @@ fn why_more_memory_will_not_help(advice: &Advice, now: &Scenario) -> String {
     }
 }
 
-/// Suggests a shield rule for a key family with stampedes. Skips names that suggest sessions, locks or queues, because
-/// a rule harms keys that are not cached values.
+/// Whether a key or a prefix suggests sessions, locks, markers or queues, which a rule or jitter would harm.
+pub fn suggests_other_than_cached_values(name: &[u8]) -> bool {
+    const NAME_LEN_MAX: usize = 128;
+    const WORDS: [&str; 11] =
+        ["sess", "sid:", "lock", "mutex", "limit", "throttl", "token", "queue", "revoked", "blacklist", "denylist"];
+    // A cached page has its query in its key, such as `?limit=10`.
+    let name = name[..name.len().min(NAME_LEN_MAX)].split(|byte| *byte == b'?').next().unwrap_or_default();
+    let name = String::from_utf8_lossy(name).to_ascii_lowercase().replace("block:", "");
+    WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Suggests a shield rule for a key family with stampedes.
 fn stampede_advice(family: &KeyFamilyStats) -> Option<Recommendation> {
-    const NON_CACHE_KEYWORDS: [&str; 7] = ["sess", "lock", "mutex", "limit", "throttl", "token", "queue"];
-    let (prefix, name) = (family.name.strip_suffix('*')?, family.name.to_lowercase());
-    if !name.contains(char::is_alphabetic) || NON_CACHE_KEYWORDS.iter().any(|word| name.contains(word)) {
+    let prefix = family.name.strip_suffix('*')?;
+    if !prefix.contains(char::is_alphabetic) || suggests_other_than_cached_values(prefix.as_bytes()) {
         return None;
     }
     let (count, plural) = (format_count(family.stampedes), if family.stampedes == 1 { "" } else { "s" });
@@ -224,12 +233,18 @@ fn ordinal_phrase(number: usize) -> String {
     number.checked_sub(2).and_then(|at| ORDINALS.get(at)).map_or("One more".to_owned(), |word| format!("A {word}"))
 }
 
-/// Quotes an argument for redis-cli. Key names are untrusted, so every character that is special to a shell is escaped.
-fn quote_for_redis_cli(text: &str) -> String {
+/// Quotes an argument for redis-cli. Key names are untrusted, so no character may keep its meaning for a shell.
+pub(super) fn quote_for_redis_cli(text: &str) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b":_-./=@".contains(byte);
     if text.as_bytes().iter().all(is_plain) {
         return text.to_owned();
     }
-    let escape = |byte: u8| if is_plain(&byte) { char::from(byte).to_string() } else { format!("\\x{byte:02x}") };
+    // Single quotes mean the same in a shell and at the prompt of redis-cli.
+    if !text.ends_with('\\') && !text.contains(|it: char| it == '\'' || it.is_control()) {
+        return format!("'{text}'");
+    }
+    let escape = |byte: u8| {
+        if is_plain(&byte) { char::from(byte).to_string() } else { format!("\\x{byte:02x}") }
+    };
     format!("\"{}\"", String::from_iter(text.bytes().map(escape)))
 }

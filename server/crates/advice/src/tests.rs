@@ -21,7 +21,13 @@ fn advice_for(shape: ClusterShape, member: NodeObservation, families: &[sample::
     let mut advice = Advice::predict(shape, &vec![member; shape.nodes]);
     let reader = ReportContext {
         may_see: &|name| name != "secret:*",
-        is_shielded: &|prefix| prefix == "safe:",
+        rules: &Rules::new([(b"safe:"[..].into(), Options::default())], &Rules::default()),
+        show_options: |_| String::new(),
+        jitter_percent: &|_| None,
+        jitter_exceptions: None,
+        ttl_jitter_percent: 10,
+        exempt_prefixes: Vec::new(),
+        now_ms: 0,
         seed: "a:1".into(),
     };
     advice.add_families_and_advice(families.iter(), &reader);
@@ -113,7 +119,7 @@ fn families_are_named_only_to_those_who_may_see_them() {
     let lines = advice_lines(&advice);
     assert_eq!(lines[0], "More memory will not help: 80 % of the misses are expiries of `page:*`. []");
     assert!(lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[SHIELD SET user:]"), "{lines:?}");
-    assert!(lines[2].ends_with(r#"[SHIELD SET "\x24\x28x\x29:"]"#) && lines.len() == 3, "{lines:?}");
+    assert!(lines[2].ends_with("[SHIELD SET '$(x):']") && lines.len() == 3, "{lines:?}");
     assert!(advice.hidden_families == 1 && !serde_json::to_string(&advice).unwrap().contains("secret"));
 }
 

@@ -1,8 +1,11 @@
-//! `rondache advise`: predicts the hit ratio at other cluster sizes, and shows which keys are worth their memory.
+//! `rondache advise`: predicts the hit ratio at other cluster sizes, shows which keys are worth their memory, and
+//! forecasts avalanches.
 
 use std::fmt::{self, Write as _};
 
-use rondache_advice::{Advice, KeyFamilyStats, ScenarioSize, format_bytes, format_count, format_percent};
+use rondache_advice::{
+    Advice, KeyFamilyStats, Recommendation, ScenarioSize, format_bytes, format_count, format_percent,
+};
 
 use crate::{
     Target,
@@ -77,16 +80,17 @@ fn render_advice(advice: &Advice) -> Result<String, fmt::Error> {
     if advice.hidden_families > 0 {
         writeln!(out, "Families that this user may not read: {}\n", advice.hidden_families)?;
     }
-    for sentence in &advice.advice {
-        writeln!(
-            out,
-            "{}{}\n",
-            sentence.text,
-            sentence.command.as_ref().map(|it| format!("\n  → {it}")).unwrap_or_default()
-        )?;
-    }
+    advice.advice.iter().chain(avalanche_advice(advice)).for_each(|it| out += &(render_recommendation(it) + "\n"));
     out.pop();
     Ok(out)
+}
+
+pub(crate) fn avalanche_advice(advice: &Advice) -> impl Iterator<Item = &Recommendation> {
+    advice.forecast.avalanches.iter().flat_map(|avalanche| &avalanche.advice)
+}
+
+pub(crate) fn render_recommendation(Recommendation { text, command, .. }: &Recommendation) -> String {
+    format!("{text}\n{}", command.as_ref().map(|command| format!("  → {command}\n")).unwrap_or_default())
 }
 
 fn family_row(family: &KeyFamilyStats) -> [String; 8] {

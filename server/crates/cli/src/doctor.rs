@@ -18,6 +18,7 @@ use rondache_status::{
 
 use crate::{
     Target,
+    advise::{avalanche_advice, render_recommendation},
     client::{Client, ClientError},
     output::print_sentences,
 };
@@ -68,6 +69,9 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
         let _ = writeln!(text, "\n{}: {what}\n  → {remedy}", names.join(", "));
     }
     hints.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "\nnote: {what}\n  → {remedy}"));
+    // A user who may not ask for advice still gets the checks.
+    let advice = client.query_json("ADVISE").unwrap_or_default();
+    avalanche_advice(&advice).for_each(|it| _ = write!(text, "\nnote: {}", render_recommendation(it)));
     if let Some(obstacles) = status.obstacles.as_ref().filter(|_| !status.is_searching_for_cluster()) {
         let _ = writeln!(text, "\n{}", can_add_node_text(obstacles));
         obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));

@@ -256,7 +256,7 @@ fn clap_command() -> Command {
     let doctor =
         Command::new("doctor").about("Check a cluster, and print each problem with its remedy").args(target_args());
     let advise = Command::new("advise")
-        .about("Show what more memory or one more node would bring")
+        .about("Show coming avalanches, and what one more node would bring")
         .args(target_args())
         .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one line of JSON"));
     let leave = Command::new("leave")
@@ -342,7 +342,7 @@ mod tests {
         let short = clap_command().term_width(80).render_help().to_string();
         assert!(short.lines().count() <= 24, "{short}");
         let long = clap_command().term_width(0).render_long_help().to_string();
-        assert!(long.contains("--ttl-jitter-min-size") && !long.contains('`') && !long.contains("]("), "{long}");
+        assert!(long.contains("--ttl-jitter-keys") && !long.contains('`') && !long.contains("]("), "{long}");
     }
 
     #[test]

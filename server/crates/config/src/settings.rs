@@ -180,8 +180,8 @@ pub struct Settings {
     pub ttl_jitter_percent: u8,
     /// `ttl-jitter-min`: shorter TTLs are not changed (ms).
     pub ttl_jitter_min_ms: u64,
-    /// `ttl-jitter-min-size`: smaller values get no TTL jitter, unless a shield rule covers their key.
-    pub ttl_jitter_min_bytes: usize,
+    /// `ttl-jitter-keys`, as rules with `LEASE 0`. `JITTER 0` exempts a prefix, and any other stands for `ttl-jitter`.
+    pub ttl_jitter_keys: Rules,
     /// `shield-rules`: the key prefixes that are protected against stampedes, with their options.
     pub shield: Rules,
     /// `maxmemory` in bytes; 0: no limit.
@@ -317,6 +317,25 @@ impl fmt::Debug for Settings {
 pub(crate) const LOG_LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing"];
 
 impl Settings {
+    /// The jitter in percent that a rule, `ttl-jitter-keys` or `keep` gives a key. `None`: none of them names the key.
+    ///
+    /// The longer prefix counts, and of two equal ones the rule's. Only a rule with a prefix can override `keep`.
+    #[inline]
+    pub fn named_jitter_percent(&self, db: usize, key: &[u8]) -> Option<u8> {
+        if self.shield.is_empty() && self.ttl_jitter_keys.is_empty() && self.keep.is_empty() {
+            return None;
+        }
+        let rule = self.shield.matching_rule(key);
+        let outranks_rule = |len: usize| rule.is_none_or(|rule| rule.prefix.len() < len);
+        if self.keep.prefix_len(db, key).is_some_and(|len| outranks_rule(len.max(1))) {
+            return Some(0);
+        }
+        match self.ttl_jitter_keys.matching_rule(key).filter(|named| outranks_rule(named.prefix.len())) {
+            Some(named) => Some(if named.options.jitter_percent == 0 { 0 } else { self.ttl_jitter_percent }),
+            None => rule.map(|rule| rule.options.jitter_percent),
+        }
+    }
+
     /// The table index of the command that clients call by this name, after `rename-command`. `None`: there is none.
     #[inline]
     pub fn command_index(&self, name: &[u8]) -> Option<u16> {
@@ -414,7 +433,7 @@ impl Default for Settings {
             accepted: BTreeMap::new(),
             ttl_jitter_percent: 10,
             ttl_jitter_min_ms: 10_000,
-            ttl_jitter_min_bytes: 512,
+            ttl_jitter_keys: Rules::default(),
             shield: Rules::default(),
             maxmemory_bytes: 0,
             maxmemory_clients: 0,

@@ -194,13 +194,14 @@ pub(crate) fn show_rules(rules: &Rules) -> String {
 
 /// Each rule as text: its prefix, and its non-default options, such as `" LOADS 20"` with the leading blank.
 pub fn rules_as_text(rules: &Rules) -> impl Iterator<Item = (String, String)> {
-    rules.iter().map(|rule| {
-        let differing =
-            RULE_OPTIONS.iter().filter(|field| (field.get)(&rule.options) != (field.get)(&Options::default()));
-        let options =
-            differing.map(|field| format!(" {} {}", field.name, show_option_value(field, (field.get)(&rule.options))));
-        (show_prefix(&rule.prefix), options.collect())
-    })
+    rules.iter().map(|rule| (show_prefix(&rule.prefix), show_options(&rule.options)))
+}
+
+/// Prints the options that differ from the defaults, each after a blank.
+#[must_use]
+pub fn show_options(options: &Options) -> String {
+    let differing = RULE_OPTIONS.iter().filter(|field| (field.get)(options) != (field.get)(&Options::default()));
+    differing.map(|field| format!(" {} {}", field.name, show_option_value(field, (field.get)(options)))).collect()
 }
 
 /// Returns the rules with the rule for `prefix` set, or deleted if `options` is `None`. `prefix` and `options` are in
@@ -208,6 +209,50 @@ pub fn rules_as_text(rules: &Rules) -> impl Iterator<Item = (String, String)> {
 pub fn with_rule(rules: &Rules, prefix: &str, options: Option<&str>) -> Result<Rules, String> {
     let others = rules_as_text(rules).filter(|(other, _)| other != prefix).map(|(prefix, options)| prefix + &options);
     read_rules(&Vec::from_iter(others.chain(options.map(|options| format!("{prefix}{options}")))).join(" "), rules)
+}
+
+/// Parses `ttl-jitter-keys`, such as `all except session:`.
+pub(crate) fn read_jitter_keys(text: &str) -> Result<Rules, String> {
+    let (mut wanted, mut options) =
+        (Vec::<(Box<[u8]>, Options)>::new(), Options { lease_ms: Some(0), ..Options::default() });
+    for word in text.split_ascii_whitespace() {
+        match &*word.to_ascii_lowercase() {
+            "except" => options.jitter_percent = 0,
+            "all" => wanted.push((Box::default(), options)),
+            word if is_reserved(word) || word.contains([',', '\'', '"']) => {
+                return Err(format!(
+                    "'{word}' is no prefix: write 'all', prefixes with blanks between them, or nothing"
+                ));
+            }
+            _ => wanted.push((read_prefix(word)?, options)),
+        }
+    }
+    let exempts_none = wanted.iter().all(|(_, options)| options.jitter_percent > 0);
+    if exempts_none && wanted.len() > 1 && wanted.iter().any(|(prefix, _)| prefix.is_empty()) {
+        return Err("'all' needs no further prefix: write 'all except PREFIX' to exempt one".to_owned());
+    }
+    wanted.iter().try_for_each(|(prefix, _)| check_prefix_len(prefix))?;
+    rebuild_rules(wanted, &Rules::default())
+}
+
+/// Whether a word is not taken for a prefix in `ttl-jitter-keys`.
+fn is_reserved(word: &str) -> bool {
+    "all except yes no on off true false none".split(' ').any(|reserved| reserved.eq_ignore_ascii_case(word))
+}
+
+/// Prints `ttl-jitter-keys`.
+#[must_use]
+pub fn show_jitter_keys(keys: &Rules) -> String {
+    let words = |is_exempt| {
+        let rules = keys.iter().filter(move |rule| (rule.options.jitter_percent == 0) == is_exempt);
+        rules.map(|rule| match show_prefix(&rule.prefix) {
+            _ if rule.prefix.is_empty() => "all".to_owned(),
+            word if is_reserved(&word) => format!("\\x{:02x}{}", rule.prefix[0], &word[1..]),
+            word => word.replace(',', "\\x2c").replace('\'', "\\x27").replace('"', "\\x22"),
+        })
+    };
+    let except = words(true).next().map(|_| "except".to_owned());
+    Vec::from_iter(words(false).chain(except).chain(words(true))).join(" ")
 }
 
 fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
@@ -288,6 +333,7 @@ mod tests {
             prefixes in prop::collection::vec(prop_oneof![
                 prop::collection::vec(any::<u8>(), 0..6),
                 Just(b"wait".to_vec()),
+                Just(b"All".to_vec()),
                 Just(b"*".to_vec()),
             ], 0..5),
             early_ms in 0_u32..20_000,
@@ -297,6 +343,8 @@ mod tests {
             let again = read(&show_rules(&rules)).unwrap();
             let plain = |rules: &Rules| rules.iter().map(|rule| (rule.prefix.clone(), rule.options)).collect::<Vec<_>>();
             prop_assert_eq!(plain(&again), plain(&rules));
+            let named = read_jitter_keys(&format!("except {}", show_jitter_keys(&rules))).unwrap();
+            prop_assert!(named.iter().map(|rule| &rule.prefix).eq(rules.iter().map(|rule| &rule.prefix)));
         }
     }
 }

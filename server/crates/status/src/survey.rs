@@ -1,7 +1,7 @@
 //! What members report for the console and for `rondache advise`: a few figures all the time, and details when asked.
 
 use rondache_advice::NodeObservation;
-use rondache_vocabulary::sample::{Family, HotKey};
+use rondache_vocabulary::sample::{Expirations, Family, HotKey};
 use serde::{Deserialize, Serialize};
 
 use super::problems::Problem;
@@ -19,6 +19,8 @@ pub struct RecentTraffic {
     pub misses: u64,
     /// Loads from the origin that the shield has prevented.
     pub loads_saved: u64,
+    /// The member's part of the loads a second at the peak of the largest coming avalanche. 0: it expects none.
+    pub avalanche_loads_per_s: u64,
     /// The median and the 99th percentile of the commands' execution times. `None`: none was timed.
     pub latency_ns: Option<[u64; 2]>,
     /// What the member has measured on its sample of the keys.
@@ -48,6 +50,8 @@ pub struct MemberDetails {
     pub observed: NodeObservation,
     /// The member's families of keys.
     pub families: Vec<Family>,
+    /// The coming expirations of the member's cached values.
+    pub expirations: Vec<Expirations>,
     /// The member's most read keys.
     pub hot_keys: Vec<HotKey>,
     /// The member's counters for each rule of the shield.

@@ -6,6 +6,27 @@
 //!
 //! Jitter is applied once, before the effect is recorded, so that all replicas have the same deadline.
 
+use crate::{
+    entry::{EntryRef, Marks},
+    object::Kind,
+    util::number,
+};
+
+/// Shorter values get jitter only if the operator has named their keys. They may be markers, counters or locks, whose
+/// writer relies on the whole TTL.
+pub const JITTERED_VALUE_LEN_MIN: usize = 512;
+
+/// Whether an entry has the form of a cached value: a hash, or a string that is no lock and no counter.
+#[must_use]
+pub fn may_be_cached_value(entry: EntryRef<'_>) -> bool {
+    const INTEGER_LEN_MAX: usize = 20;
+    let has_form = match entry.value().as_string() {
+        Some(string) => string.len() > INTEGER_LEN_MAX || number::parse_i64(&string.joined()).is_none(),
+        None => entry.value().kind() == Kind::Hash,
+    };
+    has_form && !entry.marks().contains(Marks::NEVER_DUE)
+}
+
 /// How relative TTLs are shortened: by `ttl-jitter` or a rule's `JITTER`, and `ttl-jitter-min`.
 #[derive(Clone, Copy, Debug)]
 pub struct Jitter {

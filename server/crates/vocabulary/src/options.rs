@@ -96,6 +96,13 @@ impl EvictionExemptions {
     pub fn has(&self, db: usize, key: &[u8]) -> bool {
         self.exempts_database(db) || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
+
+    /// The length of the longest prefix that exempts a key, or 0 if only its database does. `None`: it is not exempt.
+    #[must_use]
+    pub fn prefix_len(&self, db: usize, key: &[u8]) -> Option<usize> {
+        let prefixes = self.prefixes.iter().filter(|prefix| key.starts_with(prefix.as_bytes()));
+        prefixes.map(String::len).max().or(self.exempts_database(db).then_some(0))
+    }
 }
 
 /// The checks of a payload. The value's format is always checked.

@@ -69,3 +69,33 @@ impl Family {
         self.stampedes += other.stampedes;
     }
 }
+
+/// The coming expirations of one family's cached values at one node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Expirations {
+    /// The family's prefix.
+    pub prefix: String,
+    /// The number of real keys that each sampled key represents.
+    pub weight: u32,
+    /// How many of the family's keys got a deadline each second, just before its last read.
+    pub writes_per_s: u32,
+    /// Whether the family also has sessions or the like, which a rule would harm.
+    pub has_exempt_keys: bool,
+    /// Whether a rule limits the family's loads.
+    pub has_load_limit: bool,
+    /// The sampled keys.
+    pub keys: Vec<ExpiringKey>,
+}
+
+/// A sampled key with a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpiringKey {
+    /// When the key expires, or becomes due under its rule (Unix time).
+    pub due_ms: u64,
+    /// The TTL that the key was given.
+    pub ttl_ms: u32,
+    /// The time from the key's last read to that of its family. `None`: no client is expected to load the key.
+    pub idle_ms: Option<u32>,
+    /// Whether a rule's `EARLY` applies to the key.
+    pub can_load_early: bool,
+}

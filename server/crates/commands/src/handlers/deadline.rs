@@ -1,6 +1,11 @@
 //! Computes deadlines from TTLs. This is the only place that applies TTL jitter, and only to cached values.
 
-use rondache_store::{entry::Marks, jitter::Jitter, key::Key, object::Kind, observer::EventClass};
+use rondache_store::{
+    entry::Marks,
+    jitter::{JITTERED_VALUE_LEN_MIN, Jitter, may_be_cached_value},
+    key::Key,
+    observer::EventClass,
+};
 
 use super::{
     ctx::{BlockingContext, Ctx},
@@ -18,25 +23,31 @@ impl Ctx<'_, '_> {
         }
     }
 
-    /// The deadline for a SET without a condition. Short values get no jitter unless a shield rule covers their key:
-    /// they may be markers, counters or locks, whose writer relies on the whole TTL.
+    /// The key's jitter, if the settings name the key.
+    #[inline]
+    pub(super) fn named_jitter_percent(&self, key: &Key<'_>) -> Option<u8> {
+        self.settings.named_jitter_percent(self.session.db, key.bytes)
+    }
+
+    /// The deadline for a SET without a condition. Short values get no jitter unless the settings name their key.
     #[inline]
     pub(super) fn deadline_ms_for_set_command(&mut self, key: &Key<'_>, value_len: usize, expiry: Expiry) -> u64 {
-        let is_cached =
-            value_len >= self.settings.ttl_jitter_min_bytes || self.settings.shield.matching_rule(key.bytes).is_some();
+        let is_cached = value_len >= JITTERED_VALUE_LEN_MIN || self.named_jitter_percent(key).is_some();
         if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
     }
 
-    /// The deadline for EXPIRE. It gets jitter only if the key looks like a cached value: a shield rule covers it, it
-    /// is a string or a hash without a TTL so far, and it is not flagged as a possible lock (`Marks::NEVER_DUE`).
+    /// The deadline for EXPIRE. It gets jitter only as the first TTL of a cached value whose key the settings name.
     pub(super) fn deadline_ms_for_expire_command(&mut self, key: &Key<'_>, expiry: Expiry) -> u64 {
-        let is_cached = self.settings.shield.matching_rule(key.bytes).is_some()
-            && self.ks.peek(key).is_some_and(|entry| {
-                matches!(entry.value().kind(), Kind::String | Kind::Hash)
-                    && entry.deadline_ms().is_none()
-                    && !entry.marks().contains(Marks::NEVER_DUE)
-            });
+        let is_cached = self.named_jitter_percent(key).is_some()
+            && self.ks.peek(key).is_some_and(|entry| entry.deadline_ms().is_none() && may_be_cached_value(entry));
         if is_cached { self.jittered_deadline_ms(key, expiry) } else { self.deadline_ms(expiry) }
+    }
+
+    /// Flags a counter that is no integer string, so that a following EXPIRE gives it no jitter.
+    pub(super) fn keep_first_ttl_exact(&mut self, key: &Key<'_>) {
+        if self.named_jitter_percent(key).is_some() && self.ks.deadline_ms(key) == Some(None) {
+            self.ks.set_marks(key, Marks::NEVER_DUE);
+        }
     }
 
     /// The deadline of a cached value, shortened by random jitter unless the time is absolute or comes from a script.
@@ -47,11 +58,11 @@ impl Ctx<'_, '_> {
             _ => return self.deadline_ms(expiry),
         };
         let settings = self.settings;
-        let percent = match settings.shield.matching_rule(key.bytes).map(|rule| rule.options.jitter_percent) {
+        let percent = match self.named_jitter_percent(key) {
             // No jitter when a value is reloaded near its expiry: the deadlines were spread when the keys were first
             // stored, and shorter TTLs would only cause more loads.
             Some(_) if self.ks.is_being_reloaded_because_due(key) => 0,
-            of_rule => of_rule.unwrap_or(settings.ttl_jitter_percent),
+            named => named.unwrap_or(settings.ttl_jitter_percent),
         };
         let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };
         let left_ms = jitter.shorten(ttl_ms, self.rng.u64(..));
@@ -70,6 +81,9 @@ impl Ctx<'_, '_> {
         let deadline_ms = self.ks.allowed_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
         if self.ks.records_effects() && self.ks.deadline_ms(key).flatten().is_none_or(|old_ms| deadline_ms < old_ms) {
             self.ks.record_shortened_ttl(key);
+        }
+        if self.ks.is_shielding() {
+            self.ks.flag_short_first_ttl(key, deadline_ms);
         }
         self.ks.set_deadline(key, Some(deadline_ms));
         self.notify_changed(key, EventClass::GENERIC, "expire");

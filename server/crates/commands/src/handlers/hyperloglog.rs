@@ -42,6 +42,7 @@ fn pfadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
     };
     if has_changed {
+        ctx.keep_first_ttl_exact(&key);
         ctx.notify_changed(&key, EventClass::STRING, "pfadd");
     }
     ctx.reply.integer(i64::from(has_changed));

@@ -71,7 +71,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| show_keep_setting(&s.keep),
         |s, text| read_keep_setting(text).map(|keep| s.keep = keep),
         "The keys that are [never evicted](memory.md#kept-keys): `8-9 session:`. Numbers and ranges are databases. Any \
-         other word is a prefix of keys, in every database. Kept keys still expire, and may fill half of `maxmemory`.",
+         other word is a prefix of keys, in every database. Kept keys still expire, without jitter, and may fill half \
+         of `maxmemory`.",
     )
     .cluster_wide(),
     Parameter::number(
@@ -106,8 +107,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| i64::from(s.ttl_jitter_percent),
         |s, percent| s.ttl_jitter_percent = percent as u8,
         "The largest share, in percent, by which the TTL of a cached value is shortened, so that keys which were \
-         written together do not expire together. That is a relative TTL of FILL, or of SET, SETEX, PSETEX and MSETEX \
-         without a condition and outside of scripts. 0: off.",
+         written together do not expire together. `ttl-jitter-keys` says which keys are cached values. 0: off.",
     )
     .cluster_wide(),
     Parameter::number(
@@ -118,13 +118,14 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "Shorter TTLs get no jitter.",
     )
     .cluster_wide(),
-    Parameter::number(
-        "ttl-jitter-min-size",
-        ValueFormat::size(),
-        |s| s.ttl_jitter_min_bytes as i64,
-        |s, bytes| s.ttl_jitter_min_bytes = bytes as usize,
-        "Shorter values get no jitter, because they may be locks, counters or markers of revoked tokens. FILL, and keys \
-         under a rule of the shield, get it at any size.",
+    Parameter::text(
+        "ttl-jitter-keys",
+        ValueFormat::Text("'all' or prefixes, then optionally 'except' and prefixes"),
+        |s| shield::show_jitter_keys(&s.ttl_jitter_keys),
+        |s, text| shield::read_jitter_keys(text).map(|keys| s.ttl_jitter_keys = keys),
+        "The keys that are cached values: `all`, `price: page:`, or `all except session:`. They get \
+         [jitter](avalanches.md) at any size, also from a first EXPIRE. Keys after `except` get none. Other keys get it \
+         only for values of 512 bytes or more, because shorter ones may be markers of revoked tokens.",
     )
     .cluster_wide(),
     Parameter::text(
@@ -133,8 +134,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s| shield::show_rules(&s.shield),
         |s, text| shield::read_rules(text, &s.shield).map(|rules| s.shield = rules),
         "Which keys the [shield](shield.md) protects, in the words of `SHIELD SET`: `page: user: LOADS 20`. The \
-         longest prefix applies. With `LEASE 0` a rule only sets the jitter, instead of `ttl-jitter`: \
-         `session: LEASE 0 JITTER 0`.",
+         longest prefix applies. A rule's `JITTER` takes the place of `ttl-jitter`.",
     )
     .cluster_wide(),
     Parameter::number(

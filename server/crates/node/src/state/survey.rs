@@ -11,8 +11,10 @@ use std::{
 
 use parking_lot::Mutex;
 use rondache_acl::{call::Call, user::User};
-use rondache_advice::{Advice, ClusterShape, NodeObservation, ReportContext};
-use rondache_config::settings::EvictionPolicy;
+use rondache_advice::{
+    Advice, ClusterShape, Forecast, NodeObservation, ReportContext, suggests_other_than_cached_values,
+};
+use rondache_config::{settings::EvictionPolicy, shield};
 use rondache_peers::{
     bus::{control::Control, links::ControlLinks},
     routing::Route,
@@ -23,7 +25,7 @@ use rondache_protocol::{
 };
 use rondache_request::args::OwnedArgs;
 use rondache_status::survey::{KeyFacts, MemberDetails, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage};
-use rondache_store::{DATABASES, shield::rules::Rule};
+use rondache_store::{DATABASES, sample::Expirations, shield::rules::Rule};
 use rondache_system::clock;
 use tokio::sync::{mpsc, oneshot};
 
@@ -188,6 +190,20 @@ impl Node {
         ClusterShape { nodes: nodes.max(1), replicas: settings.cluster.replicas }
     }
 
+    /// The coming expirations of this node's cached values. Keys that are kept, exempt from jitter, or named like
+    /// sessions are no such values. The caller must not hold any shard.
+    pub fn expirations(&self) -> Vec<Expirations> {
+        let settings = self.settings.load();
+        let is_exempt = |db, key: &[u8]| {
+            let rules = [&settings.shield, &settings.ttl_jitter_keys].map(|rules| rules.matching_rule(key));
+            let rule = rules.into_iter().flatten().rev().max_by_key(|rule| rule.prefix.len());
+            settings.keep.has(db, key)
+                || suggests_other_than_cached_values(key)
+                || rule.is_some_and(|rule| rule.options.jitter_percent == 0 && rule.options.lease_ms == Some(0))
+        };
+        self.store.expirations(&settings.shield, &is_exempt, clock::unix_ms())
+    }
+
     fn own_survey_details(&self) -> MemberDetails {
         let (settings, now_ms) = (self.settings.load(), clock::unix_ms());
         let counts = |rule: &Rule| {
@@ -206,6 +222,7 @@ impl Node {
             name: settings.node_name(),
             observed: self.collect_advice_stats(),
             families: self.store.sampler().families(),
+            expirations: self.expirations(),
             hot_keys: self.store.sampler().hot_keys(),
             rules: settings.shield.iter().map(counts).collect(),
             slow: self.command_logs.slow.newest(SLOW_COMMANDS_SHOWN_MAX).into_iter().filter_map(slow_command).collect(),
@@ -235,7 +252,7 @@ impl Node {
     }
 
     /// Returns the members' details, and asks for them if no recent answers are cached. `None`: replies are still
-    /// outstanding, so the caller must retry shortly.
+    /// outstanding, so the caller must retry shortly. The caller must not hold any shard.
     pub fn poll_member_details(&self) -> Option<GatheredDetails> {
         let peers = self.cluster.routing.peers();
         let live = || peers.iter().filter(|peer| !peer.is_dead).map(|peer| peer.identity);
@@ -271,12 +288,23 @@ impl Node {
         let settings = self.settings.load();
         let observed: Vec<NodeObservation> = gathered.members.iter().map(|member| member.observed).collect();
         let mut advice = Advice::predict(self.cluster_shape(), &observed);
+        let named = format!(" {}", shield::show_jitter_keys(&settings.ttl_jitter_keys));
+        let exceptions = named.find(" except ").map_or("", |at| &named[at..]);
+        let exempt = settings.ttl_jitter_keys.iter().filter(|rule| rule.options.jitter_percent == 0);
+        let kept = settings.keep.prefixes.iter().map(String::as_bytes);
         let reader = ReportContext {
             may_see: &|name| may_read(user, None, name.as_bytes()),
-            is_shielded: &|prefix| settings.shield.protecting_rule(prefix.as_bytes()).is_some(),
+            rules: &settings.shield,
+            show_options: shield::show_options,
+            jitter_percent: &|prefix| settings.named_jitter_percent(0, prefix.as_bytes()),
+            ttl_jitter_percent: settings.ttl_jitter_percent,
+            exempt_prefixes: exempt.map(|rule| &*rule.prefix).chain(kept).collect(),
+            jitter_exceptions: may_read(user, None, b"*").then(|| exceptions.to_owned()),
+            now_ms: clock::unix_ms(),
             seed: rondache_peers::own_addrs(&settings).client.to_string(),
         };
         advice.add_families_and_advice(gathered.members.iter().flat_map(|member| &member.families), &reader);
+        advice.forecast = Forecast::new(gathered.members.iter().flat_map(|member| &member.expirations), &reader);
         advice.silent_members.clone_from(&gathered.silent);
         advice
     }

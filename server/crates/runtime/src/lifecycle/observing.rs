@@ -11,7 +11,7 @@ use std::{
 };
 
 use rondache_admin::History;
-use rondache_advice::ScenarioSize;
+use rondache_advice::{Forecast, ScenarioSize};
 use rondache_config::settings::EvictionPolicy;
 use rondache_node::{Node, report::histogram::Distribution};
 use rondache_request::table;
@@ -122,6 +122,7 @@ impl ConsoleStatsCollector {
             let before = std::mem::replace(&mut self.counters, Counters::of(node));
             pulse = self.counters.traffic_since(&before);
             node.store.reconcile_sample_with_keys(now_ms);
+            pulse.avalanche_loads_per_s = Forecast::peak_of_one_node(&node.expirations(), node.cluster_shape().nodes);
         }
         pulse.observed = node.collect_advice_stats();
         node.survey.publish_pulse(pulse);

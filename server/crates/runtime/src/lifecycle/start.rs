@@ -527,11 +527,11 @@ fn log_addresses(settings: &Settings, is_loading: bool) {
 
 /// Logs differences from Redis that may surprise users.
 fn log_differences_from_redis(settings: &Settings) {
-    if settings.ttl_jitter_percent > 0 {
+    if settings.ttl_jitter_percent > 0 && settings.ttl_jitter_keys.is_empty() {
         tracing::info!(
             "SET shortens the TTLs of values from {} bytes at random by up to {} %, so that they do not expire all at \
-             once; '--ttl-jitter 0' turns that off",
-            settings.ttl_jitter_min_bytes,
+             once; '--ttl-jitter-keys all' extends that to all cached values, and '--ttl-jitter 0' turns it off",
+            rondache_store::jitter::JITTERED_VALUE_LEN_MIN,
             settings.ttl_jitter_percent
         );
     }

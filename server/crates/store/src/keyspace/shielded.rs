@@ -16,7 +16,7 @@ use crate::shield::{
         EXISTENCE_SHOWN_GRACE_MS, FillOutcome, KeyState, Lease, LoadRecord, ReadVerdict, Reader, Token, WrappingTime,
     },
     records::{LoadRecords, record_id},
-    rules::{self, LEASE_MS_MAX, Rule, RuleTimes, Rules},
+    rules::{LEASE_MS_MAX, Rule, RuleTimes, Rules},
     tally::{HITS_PER_SAMPLE, LoadEnd, WaitGuard},
 };
 
@@ -190,7 +190,7 @@ impl<'s> Keyspace<'s> {
     /// because the value may be outdated or is nearly due.
     pub fn note_existence_shown(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
-        let soon = self.key_state_at(key, &rule.options, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
+        let soon = self.key_state_at(key, rule, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
         let may_be_hidden = matches!(soon, Some(KeyState::Due | KeyState::InDoubt));
         if may_be_hidden && let Some(load) = self.load_record_or_insert(key, rule) {
             load.note_existence_shown(now);
@@ -229,25 +229,25 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether a protected key is missing, due or possibly outdated. `None`: its value is fresh or is not a string.
-    fn key_state(&self, key: &Key<'_>, options: &rules::Options) -> Option<KeyState> {
-        self.key_state_at(key, options, self.now_ms())
+    fn key_state(&self, key: &Key<'_>, rule: &Rule) -> Option<KeyState> {
+        self.key_state_at(key, rule, self.now_ms())
     }
 
-    fn key_state_at(&self, key: &Key<'_>, options: &rules::Options, at_ms: u64) -> Option<KeyState> {
+    fn key_state_at(&self, key: &Key<'_>, rule: &Rule, at_ms: u64) -> Option<KeyState> {
         let Some(entry) = self.peek(key) else { return Some(KeyState::Nothing) };
         entry.value().as_string()?;
-        let (marks, left_ms) = (entry.marks(), entry.deadline_ms()?.saturating_sub(at_ms));
+        let (marks, deadline_ms) = (entry.marks(), entry.deadline_ms()?);
         if marks.contains(Marks::IN_DOUBT) {
             return Some(KeyState::InDoubt);
         }
-        let early_ms = if marks.is_empty() { options.early_ms.into() } else { 0 };
-        (left_ms <= early_ms).then_some(KeyState::Due)
+        let early_ms = if marks.is_empty() { rule.early_ms(key.hash) } else { 0 };
+        (deadline_ms.saturating_sub(at_ms) <= early_ms).then_some(KeyState::Due)
     }
 
     /// Decides the reply to a read of a protected key. Returns `None` if the normal reply applies.
     pub fn read_protected(&mut self, key: &Key<'_>, client: ReadingClient) -> Option<ReadVerdict> {
         let rule = self.rule_of(key)?;
-        let found = self.key_state(key, &rule.options)?;
+        let found = self.key_state(key, rule)?;
         self.read_under_rule(rule, key, found, client, None)
     }
 
@@ -255,7 +255,7 @@ impl<'s> Keyspace<'s> {
     pub fn fetch(&mut self, key: &Key<'_>, client: ReadingClient, fetch: FetchOptions) -> Option<ReadVerdict> {
         self.enable_lease_tokens();
         let rule = self.rule_of_fetched(key)?;
-        let found = match self.key_state(key, &rule.options) {
+        let found = match self.key_state(key, rule) {
             Some(KeyState::Nothing) => KeyState::Nothing,
             _ if fetch.renews && self.peek(key)?.value().as_string().is_some() => KeyState::Due,
             found => found?,
@@ -368,7 +368,7 @@ impl<'s> Keyspace<'s> {
     /// Returns the state of the key's value if a client is loading a replacement for it.
     fn state_if_reloading(&mut self, key: &Key<'_>) -> Option<KeyState> {
         let (rule, now) = (self.rule_of(key)?, self.wrapping_now());
-        let found = self.key_state(key, &rule.options).filter(|found| *found != KeyState::Nothing)?;
+        let found = self.key_state(key, rule).filter(|found| *found != KeyState::Nothing)?;
         self.load_record_mut(key)?.is_leased(LEASE_MS_MAX, now).then_some(found)
     }
 
@@ -489,6 +489,16 @@ impl<'s> Keyspace<'s> {
     pub fn set_marks(&mut self, key: &Key<'_>, marks: Marks) {
         if let Some(entry) = self.peek(key) {
             entry.set_marks(marks);
+        }
+    }
+
+    /// Call before EXPIRE gives a key a deadline. If that is its first, and too near for an early refresh, flags the key
+    /// as SET would. Otherwise each new value would be due at once.
+    pub fn flag_short_first_ttl(&mut self, key: &Key<'_>, deadline_ms: u64) {
+        if let Some((rule, entry)) = self.rule_of(key).zip(self.peek(key))
+            && entry.deadline_ms().is_none()
+        {
+            entry.set_marks(entry.marks() | self.shielded_ttl(rule, key, Ttl::At(deadline_ms), 0).marks);
         }
     }
 

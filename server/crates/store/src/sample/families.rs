@@ -166,6 +166,10 @@ impl Families {
         merged[0]
     }
 
+    pub(super) fn prefix(&self, family: u8) -> &str {
+        self.0[usize::from(family)].as_ref().map_or("", |known| &known.prefix)
+    }
+
     fn update_counts(&mut self, family: u8, count: impl FnOnce(&mut Family)) {
         if let Some(known) = &mut self.0[usize::from(family)] {
             count(&mut known.counts[0]);
@@ -203,8 +207,8 @@ impl Families {
             let family = &mut families[usize::from(key.family)];
             family.keys += 1;
             family.bytes += u64::from(key.bytes);
-            family.keys_without_ttl += u64::from(!key.has_ttl);
-            family.keys_never_read += u64::from(!key.was_read);
+            family.keys_without_ttl += u64::from(key.ttl_ms == 0);
+            family.keys_never_read += u64::from(key.read_ms.is_none());
         }
         let complete = |(index, known): (u8, &FamilyEntry)| {
             let mut family = std::mem::take(&mut families[usize::from(index)]);

@@ -86,8 +86,10 @@ pub(super) struct SizeAndDeadline {
 pub(super) struct SampledKey {
     pub(super) family: u8,
     pub(super) bytes: u32,
-    pub(super) has_ttl: bool,
-    pub(super) was_read: bool,
+    /// 0: the key has no TTL.
+    pub(super) ttl_ms: u32,
+    /// The low bits of the Unix time of the key's last hit.
+    pub(super) read_ms: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,6 +100,8 @@ struct SampledKeyRecord {
     ttl_ms: u32,
     /// The deadline in the real cache.
     deadline_ms: u32,
+    /// The time of the last hit in the real cache. 0: there was none.
+    read_ms: u32,
     /// For each simulated cache: the key's deadline while that cache holds it. After eviction: the key's position in
     /// the ghost queue, where S3-FIFO remembers recently evicted keys.
     times: [u32; SIMULATED_SIZES],
@@ -119,7 +123,6 @@ struct SampledKeyRecord {
     cause: MissCause,
     /// Whether the real cache has the key.
     is_stored: bool,
-    was_read: bool,
     /// Whether the key was used since the search for a free record last came by.
     is_recent: bool,
     /// The number of scans of the real cache since the key was last seen there.
@@ -210,14 +213,12 @@ impl Miniatures {
     }
 
     pub(super) fn stored_keys(&self) -> impl Iterator<Item = SampledKey> {
-        self.records.iter().filter(|record| record.is_stored).map(
-            |&SampledKeyRecord { family, bytes, ttl_ms, was_read, .. }| SampledKey {
-                family,
-                bytes,
-                has_ttl: ttl_ms != 0,
-                was_read,
-            },
-        )
+        (0..self.records.len()).filter_map(|at| self.stored_key(at))
+    }
+
+    pub(super) fn stored_key(&self, at: usize) -> Option<SampledKey> {
+        let SampledKeyRecord { is_stored, family, bytes, ttl_ms, read_ms, .. } = self.records[at];
+        is_stored.then_some(SampledKey { family, bytes, ttl_ms, read_ms: (read_ms != 0).then_some(read_ms) })
     }
 
     pub(super) fn family_indexes(&self) -> impl Iterator<Item = u8> {
@@ -331,9 +332,9 @@ impl Miniatures {
         }
         let record = &mut self.records[at];
         let missed = !record.present;
-        (record.was_read, record.is_recent, record.loading) = (record.was_read || is_hit, true, missed);
+        (record.is_recent, record.loading) = (true, missed);
         if is_hit {
-            record.loading = ALL_MINIATURES;
+            (record.read_ms, record.loading) = (now_ms as u32, ALL_MINIATURES);
             let deadline_ms = (now_ms as u32).wrapping_add(record.ttl_ms);
             miniature_indexes(missed).for_each(|size| self.admit(at, size, deadline_ms));
         }

@@ -15,6 +15,7 @@
 //! The command's own thread runs the miniatures. A queue to another thread would need more memory than the whole
 //! sample.
 
+mod expirations;
 mod families;
 mod hot;
 mod miniatures;
@@ -28,7 +29,7 @@ use std::{
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-pub use rondache_vocabulary::sample::SimulatedMisses;
+pub use rondache_vocabulary::sample::{Expirations, SimulatedMisses};
 
 use self::{
     families::Families,
@@ -68,14 +69,14 @@ const MAXMEMORY_TO_SAMPLE_BYTES_RATIO: u64 = 100;
 /// The memory for the statistics of key prefixes (families) and of hot keys. It does not depend on the number of
 /// sampled keys.
 const FIXED_OVERHEAD_BYTES: u64 = 48 * 1024;
-const BYTES_PER_SAMPLED_KEY: u64 = 96;
+const BYTES_PER_SAMPLED_KEY: u64 = 104;
 /// The bounds for the number of sampled keys, including keys that are no longer stored.
 const KEYS_MIN: u64 = 256;
 const KEYS_MAX: u64 = 16 * 1024;
 
 /// The scan for sampled keys reads at most this many buckets before it releases the shard's lock.
 const BUCKETS_PER_LOCK: usize = 32;
-const KEY_SCAN_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
+const KEY_SCAN_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A node's samples.
 #[derive(Debug)]
@@ -377,26 +378,37 @@ impl Store {
     /// Corrects the sample by scanning the keys that the node owns. The sample misses changes when its lock is busy,
     /// and when slots move. Gives up if a long command holds a shard. The caller must not hold any shard.
     pub fn reconcile_sample_with_keys(&self, now_ms: u64) {
-        for shard in 0..SHARDS {
-            let mut next = (0, 0);
-            loop {
-                let Some(locked) = self.lock_for(shard, KEY_SCAN_LOCK_TIMEOUT) else { return };
-                match self.scan_sampled_keys_step(&locked, next, now_ms) {
-                    Some(rest) => next = rest,
-                    None => break,
-                }
+        let is_complete = self.scan_sampled_keys(&mut |db, hash, entry| {
+            let (found, state) = (size_and_deadline(entry), &mut *self.sampler.state.lock());
+            if let Some(at) = self.sampler.find_or_add_record(state, KeyId::new(hash, db), entry.key(), now_ms) {
+                state.miniatures.mark_stored(at, || found, now_ms);
             }
+        });
+        if is_complete {
+            self.sampler.state.lock().miniatures.end_key_scan();
         }
-        self.sampler.state.lock().miniatures.end_key_scan();
     }
 
-    /// Scans a few buckets of database `from`, starting at `position`, and records their sampled keys as stored.
-    /// Returns the database and position at which to continue, or `None` if the shard is done.
+    /// Visits each sampled key that the node owns, with its database and hash. Returns `false` if it has left out a
+    /// shard that a long command holds, and all later ones.
+    fn scan_sampled_keys(&self, visit: &mut dyn FnMut(usize, u64, EntryRef<'_>)) -> bool {
+        for shard in 0..SHARDS {
+            let mut next = Some((0, 0));
+            while let Some(from) = next {
+                let Some(locked) = self.lock_for(shard, KEY_SCAN_LOCK_TIMEOUT) else { return false };
+                next = self.scan_sampled_keys_step(&locked, from, visit);
+            }
+        }
+        true
+    }
+
+    /// Visits the sampled keys in a few buckets of database `from`, starting at `position`. Returns the database and
+    /// position at which to continue, or `None` if the shard is done.
     fn scan_sampled_keys_step(
         &self,
         shard: &crate::shard::Shard,
         (from, mut position): (usize, u32),
-        now_ms: u64,
+        visit: &mut dyn FnMut(usize, u64, EntryRef<'_>),
     ) -> Option<(usize, u32)> {
         let (sampler, owned) = (&self.sampler, shard.owned_slots());
         let has_keys = |db: &usize| shard.db(*db).is_some_and(|content| content.len_in_slots(owned) > 0);
@@ -409,10 +421,7 @@ impl Store {
             let next = content.table.scan(position, |entry| {
                 let hash = content.table.hash(entry.key());
                 if sampler.is_sampled(hash) && owned.has_key(content.database, entry.key()) {
-                    let (found, state) = (size_and_deadline(entry), &mut *sampler.state.lock());
-                    if let Some(at) = sampler.find_or_add_record(state, KeyId::new(hash, db), entry.key(), now_ms) {
-                        state.miniatures.mark_stored(at, || found, now_ms);
-                    }
+                    visit(db, hash, entry);
                 }
             });
             match next.filter(|next| sampler.is_sampled(u64::from(*next) << 32)) {

@@ -11,7 +11,7 @@ use super::{
 pub const LEASE_MS_MAX: u32 = 60_000;
 
 /// The shortest `LEASE auto`.
-const AUTO_LEASE_MS_MIN: u32 = 3000;
+pub const AUTO_LEASE_MS_MIN: u32 = 3000;
 
 /// The longest `LAG`.
 pub const LAG_MS_MAX: u32 = 600_000;
@@ -132,6 +132,16 @@ impl Rule {
     #[must_use]
     pub fn effective_times(&self) -> RuleTimes {
         self.options.effective_times(self.tally.load_percentiles())
+    }
+
+    /// How long before its deadline a key becomes due (ms). With `LOADS` each key has a time of its own between `EARLY`
+    /// and one `LEASE`, which `seed` chooses. Otherwise keys that expire together would all be due together, and a fast
+    /// origin would only get their avalanche earlier.
+    #[must_use]
+    pub fn early_ms(&self, seed: u64) -> u64 {
+        let Options { early_ms, loads_max, .. } = self.options;
+        let span_ms = if loads_max == 0 { 0 } else { early_ms.saturating_sub(self.effective_times().lease_ms) };
+        u64::from(early_ms) - seed % (u64::from(span_ms) + 1)
     }
 
     /// Suggests a `WAIT` (ms) if `WAIT auto` is shorter than the slow loads, and has let duplicate loads through.
@@ -263,8 +273,9 @@ impl Rules {
 /// the search for `a:c` finds `a:b:`, and goes on to its parent `a:`.
 #[inline]
 fn longest_match(rules: &[Rule], key: &[u8]) -> Option<usize> {
-    let mut index = rules.partition_point(|rule| *rule.prefix <= *key).checked_sub(1)?;
-    while !key.starts_with(&rules[index].prefix) {
+    // Keep the empty prefix away from `memcmp`, whose AVX-512 version is slow on a dangling pointer.
+    let mut index = rules.partition_point(|rule| rule.prefix.is_empty() || *rule.prefix <= *key).checked_sub(1)?;
+    while !rules[index].prefix.is_empty() && !key.starts_with(&rules[index].prefix) {
         index = rules[index].parent?;
     }
     Some(index)

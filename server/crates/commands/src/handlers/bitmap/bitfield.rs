@@ -145,6 +145,7 @@ fn run_operations_with_writes(
         }
     }
     if has_changed {
+        ctx.keep_first_ttl_exact(&key);
         ctx.notify_changed(&key, EventClass::STRING, "setbit");
     }
     Ok(())

@@ -232,6 +232,7 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         hash.insert_keeping_deadline(field, itoa::Buffer::new().format(new).as_bytes(), now_ms, limits);
         Ok::<_, CommandError>(new)
     })??;
+    ctx.keep_first_ttl_exact(&key);
     ctx.notify_changed(&key, EventClass::HASH, "hincrby");
     ctx.reply.integer(new);
     Ok(())
@@ -262,6 +263,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     } else {
         ctx.ks.record_effect(&key, &[b"HSET", key.bytes, field, &new]);
     }
+    ctx.keep_first_ttl_exact(&key);
     ctx.notify_changed(&key, EventClass::HASH, "hincrbyfloat");
     ctx.reply.bulk(&new);
     Ok(())

@@ -43,6 +43,12 @@ fn one_client_loads_a_missing_key_while_the_others_wait() {
 }
 
 #[test]
+fn short_first_ttl_from_expire_makes_no_key_due() {
+    let mut harness = node_with_shield_rule("");
+    assert_eq!(["SET page:1 v", "EXPIRE page:1 5", "GET page:1"].map(|line| harness.run(line))[2], "$1|v|");
+}
+
+#[test]
 fn one_client_loads_a_due_key_while_the_others_get_the_old_value() {
     let mut harness = node_with_shield_rule("EARLY 10s");
     harness.run("SET page:1 old EX 100");

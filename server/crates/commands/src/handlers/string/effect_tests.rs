@@ -22,7 +22,8 @@ fn relative_ttl_is_recorded_as_a_deadline() {
 
 #[test]
 fn recorded_deadline_includes_the_jitter() {
-    let mut harness = Harness::new(Settings { ttl_jitter_percent: 50, ttl_jitter_min_bytes: 0, ..Settings::default() });
+    let mut harness = Harness::new(Settings { ttl_jitter_percent: 50, ..Settings::default() });
+    harness.run("CONFIG SET ttl-jitter-keys all");
     harness.run("SET k v EX 100");
     let reply = harness.run("PEXPIRETIME k");
     let deadline = reply.trim_start_matches(':').trim_end_matches("|");

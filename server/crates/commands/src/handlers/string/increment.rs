@@ -71,6 +71,7 @@ pub(super) fn incrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
         sum.write(&mut text);
         Ok(text.as_slice())
     })?;
+    ctx.keep_first_ttl_exact(&key);
     ctx.notify_changed(&key, EventClass::STRING, "incrbyfloat");
     // Record the result, so that replicas do not depend on equal floating-point arithmetic.
     ctx.ks.record_effect(&key, &[b"SET", key.bytes, &text, b"KEEPTTL"]);

@@ -194,8 +194,8 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
         return;
     }
     put_argument_as_string(ctx, key, args, index, ttl);
-    if adds && ctx.settings.shield.matching_rule(key.bytes).is_some() {
-        // Flag the key as a possible lock, so that a following EXPIRE does not get the shield rule's TTL jitter.
+    if adds && ctx.named_jitter_percent(key).is_some() {
+        // Flag the key as a possible lock, so that a following EXPIRE gets no TTL jitter.
         ctx.ks.set_marks(key, Marks::NEVER_DUE);
     }
     ctx.notify_changed(key, EventClass::STRING, "set");

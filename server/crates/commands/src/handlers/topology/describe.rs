@@ -103,6 +103,7 @@ pub(super) fn advise(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     if ctx.waiting.is_in_transaction_or_script() {
         return Err(CommandError::err("a transaction cannot wait for the other members"));
     }
+    ctx.ks.release();
     let gathered = ctx.node.poll_member_details().ok_or(CommandError::Pending)?;
     let user = ctx.session.login.user.as_ref().unwrap_or(ctx.settings.users.default_user());
     let json = serde_json::to_string(&ctx.node.advise(&gathered, user)).map_err(CommandError::err)?;

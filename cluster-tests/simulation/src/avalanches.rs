@@ -1,0 +1,141 @@
+//! Compares the forecast of avalanches with what then happens to a node and its look-aside clients.
+
+use rondache_commands::executor::harness::Harness;
+use rondache_config::settings::Settings;
+use rondache_store::sample::{Policy, SIMULATED_SIZES, SamplerInputs};
+use rondache_system::clock::simulated::{self, Times};
+use serde_json::Value;
+
+const KEYS: u64 = 100_000;
+
+/// The commands that store and that read the key `K`, each separated by `|`. `T` stands for a TTL of 60 to 120 s.
+#[derive(Clone, Copy, Debug)]
+struct Workload {
+    prefix: &'static str,
+    store: &'static str,
+    read: &'static str,
+    reads_per_ms: u64,
+    /// 1: all keys are read equally often. The higher, the fewer keys get most of the reads.
+    skew: i32,
+}
+
+const PRICES: Workload = Workload { prefix: "price:", store: "SET K v EX 90", read: "GET K", reads_per_ms: 7, skew: 1 };
+
+struct Site {
+    node: Harness,
+    workload: Workload,
+    random: fastrand::Rng,
+}
+
+impl Site {
+    /// Stores all keys within two seconds, and reads them for eight.
+    fn start(workload: Workload) -> Self {
+        let mut site = Self { node: Harness::new(Settings::default()), workload, random: fastrand::Rng::with_seed(1) };
+        assert_eq!(site.node.run("CONFIG SET keep kept: shield-rules shielded:"), "+OK|");
+        let (rooms, policy) = ([f64::INFINITY; SIMULATED_SIZES], Policy::default());
+        site.node.node().store.sampler().tick(&SamplerInputs { limit_bytes: 0, rooms, policy, now_ms: 0 });
+        site.fill();
+        site.peak_during(8);
+        site
+    }
+
+    fn fill(&mut self) {
+        for key in 0..KEYS {
+            self.node.now_ms += u64::from(key % 50 == 0);
+            self.send(self.workload.store, key);
+        }
+    }
+
+    /// Returns whether a reply was nil.
+    fn send(&mut self, lines: &str, key: u64) -> bool {
+        let lines = lines.replace(" K", &format!(" {}{key}", self.workload.prefix));
+        let lines = lines.replace(" T", &format!(" {}", self.random.u8(60..120)));
+        lines.split('|').filter(|line| self.node.run(line) == "$-1|").count() > 0
+    }
+
+    /// Runs the clients, and returns the loads of the worst second, and its end.
+    fn peak_during(&mut self, seconds: u64) -> (u64, u64) {
+        let Workload { store, read, reads_per_ms, skew, .. } = self.workload;
+        let second = |_| {
+            let mut loads = 0;
+            for step in 0..1000 * reads_per_ms {
+                self.node.now_ms += u64::from(step % reads_per_ms == 0);
+                let key = (self.random.f64().powi(skew) * KEYS as f64) as u64;
+                loads += u64::from(self.send(read, key) && !self.send(store, key));
+            }
+            self.node.take_effects();
+            (loads, self.node.now_ms)
+        };
+        (0..seconds).map(second).max().expect("a second")
+    }
+
+    fn avalanche(&mut self) -> Value {
+        simulated::set(Some(Times { unix_ms: self.node.now_ms, boot_ms: 0 }));
+        let advice: Value = serde_json::from_str(&self.node.run_flattened("RONDACHE ADVISE")).expect("JSON");
+        advice["forecast"]["avalanches"][0].clone()
+    }
+
+    /// Runs an advised command, and returns the peak that its sentence has promised.
+    fn follow(&mut self, advice: &Value) -> u64 {
+        let [text, command] = ["text", "command"].map(|name| advice[name].as_str().expect("advice"));
+        assert_eq!(self.node.run(command), "+OK|", "{command}");
+        let figure = text.split_once("fewer than ").and_then(|(_, rest)| rest.split(' ').next());
+        figure.and_then(|figure| figure.replace(',', "").parse().ok()).unwrap_or_else(|| panic!("{text}"))
+    }
+}
+
+#[test]
+fn forecast_has_the_time_and_the_peak_of_the_loads() {
+    for workload in [
+        PRICES,
+        Workload { skew: 12, ..PRICES },
+        Workload { reads_per_ms: 2, store: "HSET K f v|EXPIRE K 90", read: "HGET K f", ..PRICES },
+        Workload { prefix: "shielded:", ..PRICES },
+    ] {
+        let mut site = Site::start(workload);
+        let (avalanche, (peak, peak_ms)) = (site.avalanche(), site.peak_during(90));
+        let [loads, until_ms] = ["loads_per_s", "until_ms"].map(|name| avalanche[name].as_u64().unwrap_or(0));
+        let is_right = loads * 2 < peak * 3 && peak * 2 < loads * 3 && peak_ms.abs_diff(until_ms) < 5_000;
+        assert!(is_right, "{workload:?}: {peak} at {peak_ms} after {avalanche}");
+    }
+}
+
+#[test]
+fn advised_commands_keep_the_peak_below_their_figures() {
+    for workload in [PRICES, Workload { store: "SET K v|EXPIRE K 90", ..PRICES }] {
+        let mut site = Site::start(workload);
+        let avalanche = site.avalanche();
+        let [next, this] = [1, 2].map(|at| site.follow(&avalanche["advice"][at]));
+        let (peak, _) = site.peak_during(100);
+        site.fill();
+        let (next_peak, _) = site.peak_during(100);
+        assert!(peak < this && next_peak < next, "{workload:?}: {peak} and {next_peak} after {avalanche}");
+    }
+}
+
+#[test]
+fn early_loads_are_not_advised_above_exempt_keys() {
+    let mut site = Site::start(PRICES);
+    site.node.run("CONFIG SET keep price:basket:");
+    assert_eq!(site.avalanche()["advice"].as_array().map(Vec::len), Some(2));
+}
+
+#[test]
+fn steady_traffic_counters_sessions_and_unread_keys_get_no_warning() {
+    for workload in [
+        Workload { store: "SET K v EX T", ..PRICES },
+        Workload { store: "INCR K|EXPIRE K 90", ..PRICES },
+        Workload { store: "HINCRBY K f 1|EXPIRE K 90", read: "HGET K f", ..PRICES },
+        Workload { read: "GET K|EXPIRE K 90", ..PRICES },
+        Workload { read: "SET K v EX 90|GET K", ..PRICES },
+        Workload { prefix: "user:7:session:", ..PRICES },
+        Workload { prefix: "kept:", ..PRICES },
+        Workload { read: "GET price:1", ..PRICES },
+    ] {
+        let mut site = Site::start(workload);
+        for _ in 0..3 {
+            assert_eq!(site.avalanche(), Value::Null, "{workload:?}");
+            site.peak_during(5);
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Forecasts avalanches: many cached values that expire together, and that clients will then load.
+//!
+//! ```text
+//! expirations  ·   ·  ·   ·█████·  ·   ·    an avalanche: far more keys expire than their TTLs and writes make usual
+//! loads         ·   ·   ·   ▄▆█▇▅▃▂·   ·    each key is loaded at its next read
+//! ```
+//! Under steady traffic the time until a key's next read has the same distribution as the time since its last one (the
+//! forward and backward recurrence times; Cox, *Renewal Theory*, 1962). So each sampled key that is read stands for one
+//! load, at its deadline plus such an idle time. A family's rate of hits would not do: one hot key has many hits, and
+//! causes one load.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use rondache_vocabulary::sample::{Expirations, ExpiringKey};
+use serde::{Deserialize, Serialize};
+
+use crate::{Recommendation, ReportContext, remedies};
+
+/// A lower peak of loads in the cluster is no avalanche.
+pub(crate) const LOADS_PER_S_MIN: f64 = 1000.0;
+/// In an avalanche, keys expire and are loaded at least this many times as fast as usual.
+const USUAL_RATE_FACTOR: f64 = 2.0;
+/// An avalanche has at least this many sampled keys beyond that rate, so that chance makes none.
+const SURPLUS_SAMPLES_MIN: f64 = 20.0;
+/// A peak is an average over a second or more, and over this many samples if there are enough.
+const PEAK_SAMPLES: usize = 150;
+const AVALANCHES_MAX: usize = 3;
+const CHART_STEPS: u64 = 120;
+
+/// The coming expirations of cached values in the whole cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Forecast {
+    /// The chart. It is empty if no cached value expires within about a day.
+    pub(crate) steps: Vec<Step>,
+    /// The largest avalanche of each family, the highest peak first.
+    pub avalanches: Vec<Avalanche>,
+}
+
+/// A point of the chart. Its rates are averages, but at least those of an avalanche in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Step {
+    at_ms: u64,
+    keys_per_s: f64,
+    loads_per_s: f64,
+}
+
+/// Cached values that expire together.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Avalanche {
+    /// The family's prefix. It is empty for keys of several families, or of one that the user may not see.
+    pub(crate) prefix: String,
+    pub(crate) keys: u64,
+    /// When the first and the last of these keys expire (Unix time).
+    pub(crate) from_ms: u64,
+    pub(crate) until_ms: u64,
+    /// The peak of the loads.
+    pub(crate) loads_per_s: u64,
+    /// The family's loads without the avalanche.
+    #[serde(skip)]
+    pub(crate) other_loads_per_s: f64,
+    /// The keys' median TTL.
+    pub(crate) ttl_ms: u64,
+    #[serde(skip)]
+    pub(crate) can_load_early: bool,
+    /// The warning, and what to do.
+    pub advice: Vec<Recommendation>,
+}
+
+/// A sampled key, which stands for `weight` keys.
+#[derive(Clone, Copy)]
+struct Sample {
+    key: ExpiringKey,
+    weight: f64,
+    load_ms: Option<u64>,
+}
+
+/// The samples of some families, in the order of their deadlines.
+struct Timeline {
+    samples: Vec<Sample>,
+    writes_per_s: f64,
+}
+
+impl Timeline {
+    fn new(parts: &[&Expirations]) -> Self {
+        let mut samples = Vec::new();
+        for part in parts {
+            // Give each key the idle time of its neighbour in the sample, which is a random key. Its own may depend on
+            // its deadline, as when keys are read in the order in which they were written.
+            let mut idle_ms = part.keys.iter().filter_map(|key| key.idle_ms).cycle().skip(1);
+            samples.extend(part.keys.iter().map(|&key| {
+                let load_ms = key.idle_ms.and_then(|_| idle_ms.next()).map(|ms| key.due_ms + u64::from(ms));
+                Sample { key, weight: part.weight.into(), load_ms }
+            }));
+        }
+        samples.sort_by_key(|sample| sample.key.due_ms);
+        Self { samples, writes_per_s: parts.iter().map(|part| f64::from(part.writes_per_s)).sum() }
+    }
+
+    /// The time in which the most keys that are read expire beyond `rate_per_s`, by Kadane's search for the maximum
+    /// subarray.
+    fn densest_span_ms(&self, rate_per_s: f64) -> Option<RangeInclusive<u64>> {
+        let (mut best, mut best_surplus) = (None, SURPLUS_SAMPLES_MIN);
+        let (mut surplus, mut from_ms, mut last_ms) = (0.0, 0, 0);
+        for Sample { key, weight, .. } in self.samples.iter().filter(|sample| sample.load_ms.is_some()) {
+            surplus -= rate_per_s / weight * (key.due_ms - last_ms) as f64 / 1000.0;
+            if surplus <= 0.0 {
+                (surplus, from_ms) = (0.0, key.due_ms);
+            }
+            (surplus, last_ms) = (surplus + 1.0, key.due_ms);
+            if surplus >= best_surplus {
+                (best, best_surplus) = (Some(from_ms..=last_ms), surplus);
+            }
+        }
+        best
+    }
+
+    fn largest_avalanche(&self, loads_per_s_min: f64) -> Option<Avalanche> {
+        let usual_per_s = steady_loads_per_s(&self.samples).max(self.writes_per_s);
+        let rate_min = loads_per_s_min.max(USUAL_RATE_FACTOR * usual_per_s);
+        let span_ms = self.densest_span_ms(rate_min)?;
+        let (mut inside, outside): (Vec<_>, Vec<_>) =
+            self.samples.iter().partition(|it| span_ms.contains(&it.key.due_ms));
+        let loads_per_s = peak_loads_per_s(&inside);
+        inside.sort_by_key(|sample| sample.key.ttl_ms);
+        (loads_per_s >= rate_min).then(|| Avalanche {
+            keys: inside.iter().map(|sample| sample.weight).sum::<f64>() as u64,
+            from_ms: *span_ms.start(),
+            until_ms: *span_ms.end(),
+            loads_per_s: loads_per_s as u64,
+            other_loads_per_s: steady_loads_per_s(&outside).max(self.writes_per_s),
+            ttl_ms: inside[inside.len() / 2].key.ttl_ms.into(),
+            can_load_early: inside.iter().filter(|sample| !sample.key.can_load_early).count() * 100 < inside.len(),
+            ..Avalanche::default()
+        })
+    }
+
+    fn chart(&self, avalanches: &[Avalanche], now_ms: u64) -> Vec<Step> {
+        let last_ms = avalanches.iter().map(|avalanche| avalanche.until_ms).max();
+        let Some(last_ms) = last_ms.or(self.samples.last().map(|sample| sample.key.due_ms)) else { return Vec::new() };
+        // Leave room for the loads that follow the last expiration.
+        let step_s = (last_ms.saturating_sub(now_ms) * 5 / 4).div_ceil(CHART_STEPS * 1000).max(1);
+        let first = now_ms / 1000 / step_s;
+        let mut steps = Vec::from_iter(
+            (first..=first + CHART_STEPS).map(|at| Step { at_ms: at * step_s * 1000, ..Step::default() }),
+        );
+        let mut change = |at_ms: u64, change: &dyn Fn(&mut Step)| {
+            steps.get_mut((at_ms / 1000 / step_s).saturating_sub(first) as usize).map(change);
+        };
+        for Sample { key, weight, load_ms } in &self.samples {
+            change(key.due_ms, &|step| step.keys_per_s += weight / step_s as f64);
+            load_ms.iter().for_each(|ms| change(*ms, &|step| step.loads_per_s += weight / step_s as f64));
+        }
+        for Avalanche { keys, from_ms, until_ms, .. } in avalanches {
+            let keys_per_s = (keys * 1000 / (until_ms - from_ms).max(1000)) as f64;
+            change(*from_ms, &|step| step.keys_per_s = step.keys_per_s.max(keys_per_s));
+            change(*until_ms, &|step| {
+                step.loads_per_s = step.loads_per_s.max(loads_per_s_at(avalanches, *until_ms) as f64)
+            });
+        }
+        steps
+    }
+}
+
+/// The sum of the peaks of the avalanches that are under way within a second of `at_ms`.
+fn loads_per_s_at(avalanches: &[Avalanche], at_ms: u64) -> u64 {
+    avalanches.iter().filter(|it| (it.from_ms..it.until_ms + 1000).contains(&at_ms)).map(|it| it.loads_per_s).sum()
+}
+
+/// The loads that these keys would cause if their deadlines were spread evenly.
+fn steady_loads_per_s(samples: &[Sample]) -> f64 {
+    let cycle_ms = |key: ExpiringKey| Some(f64::from(key.ttl_ms.max(1)) + f64::from(key.idle_ms?));
+    samples.iter().filter_map(|sample| Some(sample.weight * 1000.0 / cycle_ms(sample.key)?)).sum()
+}
+
+fn peak_loads_per_s(samples: &[Sample]) -> f64 {
+    let loads = || samples.iter().filter_map(|sample| Some((sample.load_ms?, sample.weight)));
+    let mut times_ms = Vec::from_iter(loads().map(|(at_ms, _)| at_ms));
+    times_ms.sort_unstable();
+    let weight = loads().map(|(_, weight)| weight).sum::<f64>() / times_ms.len() as f64;
+    let len_min = PEAK_SAMPLES.min(times_ms.len().div_ceil(2));
+    let rate_from = |(first, from_ms): (usize, &u64)| {
+        let len = times_ms[first..].partition_point(|ms| *ms < from_ms + 1000).max(len_min);
+        Some(len as f64 * weight * 1000.0 / (times_ms.get(first + len - 1)? - from_ms).max(1000) as f64)
+    };
+    times_ms.iter().enumerate().filter_map(rate_from).fold(0.0, f64::max)
+}
+
+/// Returns the timeline of all cached values, and the avalanches, the highest peak first.
+fn find_avalanches<'a>(
+    parts: impl Iterator<Item = &'a Expirations>,
+    loads_per_s_min: f64,
+) -> (Timeline, Vec<Avalanche>) {
+    let parts = Vec::from_iter(parts);
+    let mut families = BTreeMap::<&str, Vec<&Expirations>>::new();
+    parts.iter().for_each(|part| families.entry(&part.prefix).or_default().push(part));
+    let (mut avalanches, mut calm) = (Vec::new(), Vec::new());
+    for (prefix, parts) in families {
+        match Timeline::new(&parts).largest_avalanche(loads_per_s_min) {
+            Some(avalanche) => avalanches.push(Avalanche { prefix: prefix.to_owned(), ..avalanche }),
+            None => calm.extend(parts.into_iter().filter(|part| !part.has_load_limit)),
+        }
+    }
+    // Families that are harmless alone may expire together.
+    avalanches.extend(Timeline::new(&calm).largest_avalanche(loads_per_s_min));
+    avalanches.sort_by_key(|avalanche| std::cmp::Reverse(avalanche.loads_per_s));
+    (Timeline::new(&parts), avalanches)
+}
+
+impl Forecast {
+    /// Makes the forecast from the expirations of all members.
+    pub fn new<'a>(parts: impl Iterator<Item = &'a Expirations> + Clone, context: &ReportContext<'_>) -> Self {
+        let (all, mut avalanches) = find_avalanches(parts.clone(), LOADS_PER_S_MIN);
+        let steps = all.chart(&avalanches, context.now_ms);
+        avalanches.truncate(AVALANCHES_MAX);
+        for avalanche in &mut avalanches {
+            if !(context.may_see)(&format!("{}*", avalanche.prefix)) {
+                avalanche.prefix.clear();
+            }
+            let sampled = parts.clone().filter(|part| part.has_exempt_keys).map(|part| part.prefix.as_bytes());
+            let mut exempt = sampled.chain(context.exempt_prefixes.iter().copied());
+            let has_exempt_keys = exempt.any(|prefix| prefix.starts_with(avalanche.prefix.as_bytes()));
+            avalanche.advice = remedies::advise(avalanche, has_exempt_keys, context);
+        }
+        Self { steps, avalanches }
+    }
+
+    /// The peak of the loads a second in the coming avalanches of one among `nodes` nodes, or 0 if there is none.
+    pub fn peak_of_one_node(parts: &[Expirations], nodes: usize) -> u64 {
+        let (_, all) = find_avalanches(parts.iter(), LOADS_PER_S_MIN / nodes as f64);
+        all.iter().map(|avalanche| loads_per_s_at(&all, avalanche.until_ms)).max().unwrap_or(0)
+    }
+}

@@ -1,0 +1,94 @@
+//! Lists the deadlines of the sampled keys, and how long ago each key was read. The forecast of avalanches is made of that.
+
+use std::collections::BTreeMap;
+
+use rondache_vocabulary::sample::{Expirations, ExpiringKey};
+
+use super::miniatures::KeyId;
+use crate::{
+    Store,
+    entry::{EntryRef, Value},
+    jitter::may_be_cached_value,
+    shield::rules::Rules,
+    types::hash::Hash,
+    util::number,
+};
+
+/// Later deadlines are left out. It is a little more than the common TTL of a day.
+const HORIZON_MS: u64 = 25 * 3_600_000;
+/// A family that was not read for this time is expected to cause no loads.
+const FAMILY_IDLE_MS_MAX: u32 = 60_000;
+/// The same for one key.
+const KEY_IDLE_MS_MAX: u32 = 600_000;
+/// A read does not count if the key got its deadline later, or less than this before. Reads renew such a key, as they
+/// do a session.
+const RENEWAL_MS_MAX: u32 = 250;
+/// The time over which a family's writes are counted.
+const WRITES_WINDOW_S: u32 = 2;
+
+/// A key, and how many ms ago it got its deadline.
+type KeyAndAge = (ExpiringKey, u32);
+
+/// Whether the entry is a small hash with only integers, as rate limits use.
+fn is_hash_of_counters(entry: EntryRef<'_>, now_ms: u64) -> bool {
+    const BYTES_MAX: usize = 256;
+    let is_small = matches!(entry.value(), Value::Flat(_)) && entry.memory_usage() <= BYTES_MAX;
+    let has_only_integers = |hash: &Hash| hash.iter(now_ms).all(|(_, value)| number::parse_i64(value).is_some());
+    is_small && entry.value().as_typed::<Hash>().is_ok_and(|hash| has_only_integers(&hash))
+}
+
+impl Store {
+    /// The coming expirations of the cached values that this node owns, by family. `is_exempt` gets a database and a
+    /// key. The caller must not hold any shard.
+    pub fn expirations(
+        &self,
+        rules: &Rules,
+        is_exempt: &dyn Fn(usize, &[u8]) -> bool,
+        now_ms: u64,
+    ) -> Vec<Expirations> {
+        if self.sampler.state.lock().miniatures.stored_keys().all(|key| key.ttl_ms == 0) {
+            return Vec::new();
+        }
+        let age_ms = |at_ms: u32| u32::try_from((now_ms as u32).wrapping_sub(at_ms).cast_signed()).unwrap_or(0);
+        let mut families = BTreeMap::<u8, (Vec<KeyAndAge>, bool)>::new();
+        self.scan_sampled_keys(&mut |db, hash, entry| {
+            let Some(deadline_ms) = entry.deadline_ms().filter(|_| may_be_cached_value(entry)) else { return };
+            let (is_exempt, is_counter) = (is_exempt(db, entry.key()), is_hash_of_counters(entry, now_ms));
+            let miniatures = &self.sampler.state.lock().miniatures;
+            let Some(key) = miniatures.find(KeyId::new(hash, db)).and_then(|at| miniatures.stored_key(at)) else {
+                return;
+            };
+            let (keys, has_exempt_keys) = families.entry(key.family).or_default();
+            *has_exempt_keys |= is_exempt;
+            if is_exempt || is_counter || deadline_ms > now_ms + HORIZON_MS {
+                return;
+            }
+            let can_load_early = entry.marks().is_empty() && entry.value().as_string().is_some();
+            let rule = rules.protecting_rule(entry.key()).filter(|_| can_load_early);
+            let due_ms = deadline_ms.saturating_sub(rule.map_or(0, |rule| rule.early_ms(hash)));
+            let written_ms = age_ms((deadline_ms as u32).wrapping_sub(key.ttl_ms));
+            let idle_ms = key.read_ms.map(age_ms).filter(|ms| ms + RENEWAL_MS_MAX < written_ms.min(KEY_IDLE_MS_MAX));
+            let expiring = ExpiringKey { due_ms, ttl_ms: key.ttl_ms, idle_ms, can_load_early };
+            keys.push((expiring, written_ms));
+        });
+        let weight = self.sampler.keys_per_sampled_key().round() as u32;
+        let report = |(family, (keys, has_exempt_keys)): (u8, (Vec<KeyAndAge>, bool))| {
+            // Look at the family as of its last read, so that a pause of its clients changes nothing.
+            let pause_ms = keys.iter().filter_map(|(key, _)| key.idle_ms).min().filter(|ms| *ms < FAMILY_IDLE_MS_MAX);
+            let writes = keys.iter().filter(|(_, ms)| *ms < pause_ms.unwrap_or(0) + WRITES_WINDOW_S * 1000).count();
+            let keys = keys.iter().map(|(key, _)| *key).filter(|key| key.due_ms > now_ms);
+            let prefix = self.sampler.state.lock().families.prefix(family).to_owned();
+            Expirations {
+                has_load_limit: rules.protecting_rule(prefix.as_bytes()).is_some_and(|rule| rule.options.loads_max > 0),
+                has_exempt_keys,
+                prefix,
+                weight,
+                writes_per_s: (writes as u32).saturating_mul(weight) / WRITES_WINDOW_S,
+                keys: keys
+                    .map(|key| ExpiringKey { idle_ms: key.idle_ms.zip(pause_ms).map(|(ms, pause)| ms - pause), ..key })
+                    .collect(),
+            }
+        };
+        families.into_iter().map(report).collect()
+    }
+}
