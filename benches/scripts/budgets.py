@@ -295,7 +295,7 @@ def check(section):
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("binary", nargs="?", default=ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release/rondache", type=os.path.abspath)
-parser.add_argument("--only", choices=SECTIONS, nargs="+", default=SECTIONS, help="only these sections of the table")
+parser.add_argument("--only", choices=SECTIONS, help="only this section of the table")
 parser.add_argument("--update", action="store_true", help="write the counts into the table")
 parser.add_argument("--profiles", type=Path, metavar="FOLDER", help="keep the profiles there, for callgrind_annotate")
 ARGS = parser.parse_args()
@@ -304,5 +304,5 @@ with contextlib.suppress(PermissionError):
     os.nice(-20)
 if platform.machine() != "x86_64":
     print("SKIPPED: the budgets are those of x86-64", file=sys.stderr)
-elif exceeded := [name for section in ARGS.only for name in check(section)]:
+elif exceeded := [name for section in SECTIONS if ARGS.only in (None, section) for name in check(section)]:
     sys.exit("\nThese exceed their budgets:\n  " + "\n  ".join(exceeded))
