@@ -134,7 +134,7 @@ fn cursor_from_before_the_cluster_restarts_the_scan() {
 
 #[test]
 fn info_counts_the_same_keys_as_dbsize() {
-    let cluster = FormedCluster::start(3, |settings| settings.cluster.replicas = 0);
+    let cluster = FormedCluster::start(3, |_| {});
     let mut client = cluster.connect(0);
     for owner in 0..3 {
         let key =
