@@ -184,7 +184,7 @@ impl Executor<'_, '_> {
     pub(super) fn hold_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
         let nth = self.served.map(|served| served.nth);
-        let unacked = &mut self.scratch.unacked;
+        let (unacked, may_lag) = (&mut self.scratch.unacked, self.node.cluster.awaited.has_lagging_replica());
         self.ks.drain_written_slots(|shard, written| {
             let waiting_for = |replicas| UnackedWrite {
                 written,
@@ -196,11 +196,11 @@ impl Executor<'_, '_> {
                 is_lost: false,
                 is_optional: wanted == 0,
             };
-            let (listed, lagging) =
-                (shard.listed_replica_stream_positions(written.slot), shard.lagging_stream_positions(written.slot));
+            let listed = shard.listed_replica_stream_positions(written.slot);
             if wanted > 0 || invalidates && !listed.is_empty() {
                 unacked.push(waiting_for(listed));
             }
+            let lagging = if may_lag { shard.lagging_stream_positions(written.slot) } else { Vec::new() };
             if !lagging.is_empty() {
                 unacked.push(waiting_for(lagging).for_lagging_replicas());
             }

@@ -156,15 +156,17 @@ pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>,
     if unacked.is_empty() {
         return;
     }
-    let deadline = timer::now() + patience;
+    let mut now = timer::now();
+    let deadline = now + patience;
     let mut lost = Vec::new();
     loop {
         tokio::select! {
             biased;
             () = poll_fn(|cx| poll_all_confirmed(node, unacked, cx)) => break,
-            () = timer::sleep_until(deadline.min(timer::now() + REPLICA_REFRESH_INTERVAL)) => {}
+            () = timer::sleep_until(deadline.min(now + REPLICA_REFRESH_INTERVAL)) => {}
         }
-        if timer::now() >= deadline {
+        now = timer::now();
+        if now >= deadline {
             break;
         }
         *unacked = std::mem::take(unacked).into_iter().flat_map(|write| write.refresh_replicas(node)).collect();
