@@ -214,18 +214,15 @@ impl DemoCluster {
         ));
         let families =
             ["exact", "spread"].map(|name| Vec::from_iter((0..VALUES_PER_SCENE).map(|id| format!("{name}:{id}"))));
-        families.iter().flatten().try_for_each(|key| client.query(&["SET", key, "9.90", "EX", &ttl]).map(drop))?;
+        client.query_all(families.iter().flatten().map(|key| ["SET", key, "9.90", "EX", &ttl]))?;
         let (began, mut peaks) = (Instant::now(), [0; 2]);
         for second in 1..=PRICE_TTL_S + 1 {
             thread::sleep(Duration::from_secs(second).saturating_sub(began.elapsed()));
             let mut line = format!("  {second:>2} s  ");
             for (keys, peak) in families.iter().zip(&mut peaks) {
-                let mut queries = 0;
-                for key in keys {
-                    if client.query(&["GET", key])?.as_bytes().is_none() {
-                        queries += client.query(&["SET", key, "9.90", "EX", &ttl]).map(|_| 1)?;
-                    }
-                }
+                let values = client.query_all(keys.iter().map(|key| ["GET", key]))?;
+                let missed = keys.iter().zip(values).filter(|(_, value)| value.as_bytes().is_none());
+                let queries = client.query_all(missed.map(|(key, _)| ["SET", key, "9.90", "EX", &ttl]))?.len();
                 *peak = queries.max(*peak);
                 let bar = format!("{} {queries}", "█".repeat((queries * BAR_WIDTH).div_ceil(VALUES_PER_SCENE)));
                 line += &format!("{:<1$}", bar.trim_start(), BAR_WIDTH + 7);

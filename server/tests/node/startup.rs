@@ -187,7 +187,8 @@ fn demo_plays_its_scenes_until_it_is_interrupted() {
     assert!(text.contains(&format!("3 nodes on ports {port}, {}, {}.", port + 1, port + 2)), "{text}");
     Wire::connect(([127, 0, 0, 1], port + 2).into()).assert_reply("PING", "+PONG|");
     let text = demo.press_key(b'a');
-    let peaks = text.split_once("The worst second").unwrap().1.split(' ').filter_map(|word| word.parse::<u32>().ok());
+    let summary = text.lines().find(|line| line.starts_with("The worst second")).unwrap();
+    let peaks = summary.split(' ').filter_map(|word| word.parse::<u32>().ok());
     assert!(matches!(Vec::from_iter(peaks)[..], [exact, spread] if spread < exact), "{text}");
     let text = demo.press_key(b's');
     let counts = text.lines().filter(|line| line.starts_with("    queries"));

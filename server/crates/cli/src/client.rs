@@ -201,6 +201,24 @@ impl Client {
     /// The connection broke, or the reply is an error.
     pub fn query(&mut self, words: &[&str]) -> Result<Value, ClientError> {
         self.send(&Requests::single(&Vec::from_iter(words.iter().map(|word| word.as_bytes()))))?;
+        self.receive_success()
+    }
+
+    /// Sends the requests as one pipeline, and returns their replies.
+    ///
+    /// # Errors
+    /// The connection broke, or a reply is an error. Later replies stay unread, so the client must be dropped then.
+    pub fn query_all<'a, const WORDS: usize>(
+        &mut self,
+        requests: impl Iterator<Item = [&'a str; WORDS]>,
+    ) -> Result<Vec<Value>, ClientError> {
+        let mut pipeline = Requests::default();
+        requests.for_each(|words| pipeline.push(&words.map(str::as_bytes)));
+        self.send(&pipeline)?;
+        (0..pipeline.len()).map(|_| self.receive_success()).collect()
+    }
+
+    fn receive_success(&mut self) -> Result<Value, ClientError> {
         match self.receive()? {
             Value::Error(refusal) => Err(ClientError::Refused {
                 node: self.node.clone(),
