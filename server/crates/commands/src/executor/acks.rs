@@ -124,6 +124,9 @@ impl Executor<'_, '_> {
     #[cold]
     pub(super) fn hold_flush_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
+        if wanted == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica() {
+            return;
+        }
         let (mut listed, mut lagging) = (Vec::new(), Vec::new());
         self.ks.for_each_served_slot(|shard, slot| {
             let written = WrittenSlot { slot, at: shard.position(slot) };
