@@ -21,7 +21,7 @@ const CONVERGENCE_TIMEOUT_MS: u64 = 15_000;
 /// keeps.
 const CHURNED_ITEMS: u64 = 1_100;
 
-/// What `Options::configures_extras` adds to a node's configuration: a rule, a user and a setting.
+/// A rule, a user and a setting. A node is configured with them if `Options::configures_extras` is set.
 pub(in crate::clusters) const EXTRAS: [(&str, &str); 3] =
     [("shield-rules", "extra: LOADS 5"), ("user", "extra on"), ("upgrade-delay", "7h")];
 

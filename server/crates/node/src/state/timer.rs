@@ -1,7 +1,7 @@
 //! Tokio's timers, or virtual ones inside a simulation.
 //!
-//! Tokio can pause its own clock. But that feature slows down every request, so simulations and the program could not
-//! share one build.
+//! Tokio can pause its own clock. But that feature slows down every request, also in the nodes of the process
+//! tests, which share the simulation's build.
 
 #[cfg(feature = "testing")]
 use rondache_system::clock::{self, simulated};

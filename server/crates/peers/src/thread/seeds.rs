@@ -112,7 +112,7 @@ impl BootstrapDecider {
         Self { rounds: 0, was_member, nodes_expected }
     }
 
-    /// What a seed that was never in a cluster still waits for before it may start one.
+    /// Returns why a new seed must not found a cluster yet: it has found too few nodes, or too many seeds are silent.
     pub(crate) fn reason_to_wait(&self, found: &[SeedProbeResult]) -> Option<String> {
         let expected = self.nodes_expected.filter(|_| !self.was_member && found.contains(&SeedProbeResult::Itself))?;
         let seekers = found
