@@ -3,6 +3,7 @@
 use std::{
     io::{Read, Write},
     net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
+    process::Command,
     sync::{Arc, Mutex, mpsc},
     thread,
     time::{Duration, Instant},
@@ -10,7 +11,8 @@ use std::{
 
 use rondache_test_kit::{
     ports,
-    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
+    process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
+    programs,
     wire::Wire,
 };
 
@@ -99,9 +101,10 @@ fn single_node_names_what_a_cluster_will_refuse() {
     let single = &mut cluster.nodes[0];
     run(single, "SELECT 1|MGET a b|MULTI|DEL a b|EXEC|RENAME {t}a {t}b|KEYS *|SELECT 8|RENAME a b");
     refused.iter().for_each(|(lines, _)| run(single, lines));
-    wait_for_all(single, "obstacles");
+    wait_for_all(single, "growth");
     let status = single.status();
-    assert!(status["obstacles"].as_array().is_some_and(|of_database_0| of_database_0.len() == 2), "{status}");
+    assert!(status["growth"]["obstacles"].as_array().is_some_and(|all| all.len() == 3), "{status}");
+    assert!(status["growth"].to_string().contains("in database 1 a cluster would run, but isolate"), "{status}");
     assert!(!status["problems"].to_string().contains("refuse"), "{status}");
 
     cluster.add();
@@ -112,6 +115,61 @@ fn single_node_names_what_a_cluster_will_refuse() {
     run(&cluster.nodes[1], "EVAL return(redis.call('GET','b')) 0");
     refused.iter().for_each(|(lines, _)| run(&cluster.nodes[1], lines));
     wait_for_all(&mut cluster.nodes[1], "problems");
+}
+
+#[test]
+fn second_node_waits_for_an_application_that_it_would_break_and_its_leave_mends_that() {
+    let mut cluster = ClusterProcess::start(1, &[]);
+    let first = &mut cluster.nodes[0];
+    first.connect_raw().assert_reply(&["LMOVE a b LEFT LEFT"; 12].join("|"), &"$-1|".repeat(12));
+    first.terminate();
+    first.wait();
+    first.start_again(&[]);
+    first.wait_ready();
+    let mut client = first.connect_raw();
+    cluster.add();
+    cluster.nodes.iter_mut().for_each(|node| node.wait_until("says why", |node| node.log().contains("must wait")));
+    client.assert_reply("LMOVE a b LEFT LEFT", "$-1|");
+
+    let log = cluster.nodes[1].log();
+    let advised = log.split('\'').find(|quoted| quoted.starts_with("rondache admit")).expect("a command");
+    programs::run(Command::new(binary()).args(advised.split(' ').skip(1)), b"");
+    cluster.wait_settled(2);
+    assert!(client.query_text("LMOVE a b LEFT LEFT").starts_with("CROSSSLOT"));
+    cluster.nodes[1].terminate();
+    cluster.nodes[1].wait();
+    cluster.nodes[0].wait_until("is alone", |node| node.log().contains("runs every command again"));
+    client.assert_reply("SET a 1|WATCH a|WATCH b|MULTI|RENAME a b|EXEC", "+OK|+OK|+OK|+OK|+QUEUED|*1|+OK|");
+    client.assert_reply("EVAL return(redis.call('INCR','b')) 0|SWAPDB 0 1", ":2|+OK|");
+
+    // The application has lived with the errors, so it does not hold up a member's restart.
+    client.assert_reply(&["LMOVE a b LEFT LEFT"; 12].join("|"), &"$-1|".repeat(12));
+    cluster.restart(1);
+    cluster.wait_settled(2);
+    cluster.nodes[0].kill();
+    cluster.nodes[1].connect_raw().assert_reply("SELECT 1|GET b", "+OK|$1|2|");
+}
+
+#[test]
+fn ids_pauses_and_waits_hold_in_the_whole_cluster() {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    let [(mut first, id), (mut second, _)] = [0, 1].map(|at| Wire::connect_resp3(cluster.nodes[at].addr()));
+    assert!(id < 1 << 53 && id.abs_diff(second.query_text("CLIENT ID").parse().expect("an id")) > 1 << 20);
+    second.assert_reply(&format!("CLIENT KILL ID {id}"), ":0|");
+    (0..50).for_each(|key| second.assert_reply(&format!("SET lock:{key} 1"), "+OK|"));
+    first.assert_reply("CONFIG SET request-deadline 1s|CLIENT PAUSE 600000 WRITE", "+OK|+OK|");
+
+    // The third node has not heard of the pause.
+    cluster.add().wait_until("forwards", |node| {
+        node.admin_get("/readyz").is_ok() && node.connect_raw().query_text("GET lock:1") == "1"
+    });
+    let mut writers = Vec::from_iter((0..30).map(|at| cluster.nodes[at % 3].connect_raw()));
+    writers.iter_mut().zip(0..).for_each(|(writer, key)| writer.send(&format!("MULTI|SET k{key} v|EXEC")));
+    cluster.nodes[2].leave_alone_for(Duration::from_secs(2));
+    second.assert_reply("CONFIG SET request-deadline 20s|DBSIZE|CLIENT UNPAUSE", "+OK|:50|+OK|");
+    writers.iter_mut().for_each(|writer| writer.expect("+OK|+QUEUED|*1|+OK|"));
+    cluster.wait_settled(3);
+    second.assert_reply("SET lock:new 1|WAIT 1 20000", "+OK|:1|");
 }
 
 /// Forwards bytes with the one-way delay of a 150 ms round trip, without limiting the bandwidth. Forwards nothing
@@ -203,6 +261,7 @@ fn move_that_has_waited_since_before_the_first_join_loses_no_element() {
     let mut workers = [(); 40].map(|()| cluster.nodes[0].connect_raw());
     workers.iter_mut().zip(0..).for_each(|(worker, at)| worker.send(&format!("BRPOPLPUSH s{at} d{} 0", 7 * at)));
     wait_for_blocked(&mut cluster, workers.len());
+    cluster.nodes[0].connect_raw().assert_reply("RONDACHE ADMIT", "+OK|");
     cluster.add();
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let mut control = cluster.nodes[0].connect_raw();

@@ -206,7 +206,7 @@ fn celery_on_one_node_is_told_what_to_do_and_goes_on_with_three() {
     };
     node.wait_until("names the remedy", |node| doctor(node).contains("--whole-databases 0,8-15"));
     let keys = node.connect_raw().query_text("DBSIZE");
-    node.connect_raw().query(&["SHUTDOWN", "SAVE"]);
+    node.terminate();
     node.wait();
     node.start_again(&["--whole-databases=0,8-15".to_owned()]);
     node.wait_ready();

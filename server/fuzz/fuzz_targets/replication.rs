@@ -29,7 +29,7 @@ fuzz_target!(|input: &[u8]| {
             match kind {
                 0 => put_slot_copy_start(
                     &mut frame,
-                    &SlotCopyStart { slot, at, history: EpochHistory(vec![at]), rejoin: None },
+                    &SlotCopyStart { slot, at, history: EpochHistory(vec![at]), dropped_at: 0, rejoin: None },
                 ),
                 1 => put_slot_copy_end(&mut frame, slot, at),
                 // A key of the slot's initial copy, with `rest` as its DUMP payload.

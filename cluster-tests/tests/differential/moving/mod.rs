@@ -4,6 +4,7 @@
 //! databases and to a single-slot database. Keys and cursors outlive a round, so their slots move while they are in
 //! use.
 
+mod connections;
 mod templates;
 
 use std::{
@@ -35,12 +36,14 @@ fn cluster_behaves_as_valkey_while_slots_move() {
     let mut cluster = ClusterProcess::start(3, &["--ttl-jitter", "0"]);
     let mut pair = ValkeyAndCluster::new(valkey.addr, &cluster.addrs(&[0, 1, 2]));
     let mut cursors = Vec::from_iter((0..3 * HASH_TAGS).map(|number| CollectionScan::new(number, &mut pair)));
+    let mut connections = connections::OldConnections::new(valkey.addr, &cluster.addrs(&[0, 1, 2]));
     let has_ended = AtomicBool::new(false);
     thread::scope(|scope| {
         let comparing = scope.spawn(|| {
             let first = number_from_env("TEST_SEED").unwrap_or(1);
             let rounds = (first..).take_while(|_| !has_ended.load(Relaxed)).map(|seed| {
                 pair.run_round(seed);
+                connections.run_round(&mut pair.rng);
                 cursors[seed as usize % (3 * HASH_TAGS)].scan_next_page(&mut pair, 40);
             });
             eprintln!("{} rounds while slots moved", rounds.count());

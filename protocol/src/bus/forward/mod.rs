@@ -170,21 +170,17 @@ pub enum Invalidation<'a> {
     Begun,
     /// All keys.
     All,
-    /// One key.
-    Key(&'a [u8]),
-    /// One key, changed by a client that does not want invalidations for its own writes (NOLOOP). The pair identifies
-    /// that client: the id of its entry node's worker (`WriteId::origin`), and its client id.
-    KeyBy((u64, u64), &'a [u8]),
-    /// Not an invalidation: a client, identified as in `KeyBy`, has read this key and may cache it.
-    ReadBy((u64, u64), &'a [u8]),
+    /// One key, with the id of the client that has changed it, for NOLOOP. 0: no client has.
+    Key(u64, &'a [u8]),
+    /// Not an invalidation: the client with this id has read this key and may cache it.
+    ReadBy(u64, &'a [u8]),
 }
 
 mod what {
     pub(super) const BEGUN: u8 = 0;
     pub(super) const ALL: u8 = 1;
     pub(super) const KEY: u8 = 2;
-    pub(super) const KEY_BY: u8 = 3;
-    pub(super) const READ_BY: u8 = 4;
+    pub(super) const READ_BY: u8 = 3;
 }
 
 impl<'a> Invalidation<'a> {
@@ -193,13 +189,8 @@ impl<'a> Invalidation<'a> {
         match self {
             Self::Begun => buf.push(what::BEGUN),
             Self::All => buf.push(what::ALL),
-            Self::Key(key) => {
-                buf.push(what::KEY);
-                buf.extend_from_slice(key);
-            }
-            Self::KeyBy((origin, client), key) | Self::ReadBy((origin, client), key) => {
-                buf.push(if matches!(self, Self::KeyBy(..)) { what::KEY_BY } else { what::READ_BY });
-                buf.extend_from_slice(&origin.to_le_bytes());
+            Self::Key(client, key) | Self::ReadBy(client, key) => {
+                buf.push(if matches!(self, Self::Key(..)) { what::KEY } else { what::READ_BY });
                 buf.extend_from_slice(&client.to_le_bytes());
                 buf.extend_from_slice(key);
             }
@@ -215,9 +206,8 @@ impl<'a> Invalidation<'a> {
         match reader.u8()? {
             what::BEGUN => reader.expect_end().map(|()| Self::Begun),
             what::ALL => reader.expect_end().map(|()| Self::All),
-            what::KEY => Ok(Self::Key(reader.0)),
-            what::KEY_BY => Ok(Self::KeyBy((reader.u64()?, reader.u64()?), reader.0)),
-            what::READ_BY => Ok(Self::ReadBy((reader.u64()?, reader.u64()?), reader.0)),
+            what::KEY => Ok(Self::Key(reader.u64()?, reader.0)),
+            what::READ_BY => Ok(Self::ReadBy(reader.u64()?, reader.0)),
             other => Err(ForwardError::UnknownInvalidation(other)),
         }
     }

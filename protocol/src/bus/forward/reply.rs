@@ -18,7 +18,7 @@ pub enum Status {
     Unknown = 2,
     /// The command was blocked on its key when the slot moved to another owner. It changed nothing.
     Moved = 3,
-    /// Not executed: the earlier replies fill the frame, or clients are paused at the peer. Send it again.
+    /// Not executed: the earlier replies fill the frame. Send it again.
     Later = 4,
     /// The write was executed, but too few replicas acknowledged it in time.
     Unconfirmed = 5,
@@ -34,6 +34,8 @@ pub enum Status {
     /// values that other clients load. The entry node must end these waits: they would hold back this reply, and the
     /// client cannot start loading without it.
     Leased = 9,
+    /// Not executed because of CLIENT PAUSE. Send it again, for as long as the pause lasts.
+    Paused = 10,
 }
 
 impl Status {
@@ -49,6 +51,7 @@ impl Status {
             7 => Ok(Self::Lost),
             8 => Ok(Self::Pending),
             9 => Ok(Self::Leased),
+            10 => Ok(Self::Paused),
             other => Err(ForwardError::UnknownStatus(other)),
         }
     }

@@ -40,14 +40,11 @@ pub struct RequestOptions {
     pub is_watched: bool,
     /// Whether the receiving node may serve reads of slots for which it is only a replica.
     pub reads_replica: bool,
-    /// Whether the client receives no invalidations for its own writes (NOLOOP).
-    pub is_noloop: bool,
     /// Whether the client uses CLIENT TRACKING, so that the receiving node must report which keys the requests read.
     pub is_tracked: bool,
     /// How long ago the entry node received the requests, in milliseconds.
     pub age_ms: u32,
-    /// The client's id, if the requests use state that the receiving node keeps for it, such as watched keys. Otherwise
-    /// 0.
+    /// The client's id, if the requests block, watch or track keys. Otherwise 0.
     pub client: u64,
     /// Identifies the client as the holder of a lease, in case its read gets one. Sent instead of `client` if the
     /// receiver keeps no other state for the client. 0 if unused, or if `client` is set.
@@ -66,7 +63,7 @@ mod flag {
     pub(super) const UNIT: u8 = 1 << 3;
     pub(super) const WATCHED: u8 = 1 << 4;
     pub(super) const READS_REPLICA: u8 = 1 << 5;
-    pub(super) const NOLOOP: u8 = 1 << 6;
+    pub(super) const TRACKED: u8 = 1 << 6;
     /// The group's client field holds `reader << 2 | patience`, two fields of `RequestOptions`, instead of its
     /// `client`.
     pub(super) const READER: u8 = 1 << 7;
@@ -74,8 +71,6 @@ mod flag {
     /// The group begins with the id of a user. This bit is not in the flags byte but in the database byte, where the
     /// database number needs only four bits.
     pub(super) const USER: u8 = 1 << 7;
-    /// The flag for `is_tracked`. Like `USER`, it is in the byte of the database.
-    pub(super) const TRACKED: u8 = 1 << 6;
 }
 
 /// Writes a FORWARD payload, group by group.
@@ -134,13 +129,12 @@ impl ForwardEncoder {
             (request_options.is_unit, flag::UNIT),
             (request_options.is_watched, flag::WATCHED),
             (request_options.reads_replica, flag::READS_REPLICA),
-            (request_options.is_noloop, flag::NOLOOP),
+            (request_options.is_tracked, flag::TRACKED),
             (has_reader, flag::READER),
         ];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
         let has_user = if request_options.user == 0 { 0 } else { flag::USER };
-        let is_tracked = if request_options.is_tracked { flag::TRACKED } else { 0 };
-        buf.extend_from_slice(&[request_options.db | has_user | is_tracked, flags, 0, 0]);
+        buf.extend_from_slice(&[request_options.db | has_user, flags, 0, 0]);
         buf.extend_from_slice(&request_options.age_ms.to_le_bytes());
         buf.extend_from_slice(&client.to_le_bytes());
         buf.extend_from_slice(&number.to_le_bytes());
@@ -225,15 +219,14 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<RequestGroup<'
     let user = if db & flag::USER != 0 { body.u64()? } else { 0 };
     let has_reader = flags & flag::READER != 0;
     let request_options = RequestOptions {
-        db: db & !(flag::USER | flag::TRACKED),
+        db: db & !flag::USER,
         is_resp3: flags & flag::RESP3 != 0,
         no_touch: flags & flag::NO_TOUCH != 0,
         is_retry: flags & flag::RETRY != 0,
         is_unit: flags & flag::UNIT != 0,
         is_watched: flags & flag::WATCHED != 0,
         reads_replica: flags & flag::READS_REPLICA != 0,
-        is_noloop: flags & flag::NOLOOP != 0,
-        is_tracked: db & flag::TRACKED != 0,
+        is_tracked: flags & flag::TRACKED != 0,
         age_ms,
         client: if has_reader { 0 } else { client },
         reader: if has_reader { client >> 2 } else { 0 },

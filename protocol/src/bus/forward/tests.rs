@@ -107,7 +107,7 @@ proptest! {
 
 #[test]
 fn invalidation_is_decoded_unchanged() {
-    let keys = [Invalidation::Key(b"k"), Invalidation::Key(b""), Invalidation::KeyBy((1, 2), b"k")];
+    let keys = [Invalidation::Key(1, b"k"), Invalidation::Key(0, b""), Invalidation::ReadBy(2, b"k")];
     for told in [Invalidation::Begun, Invalidation::All].into_iter().chain(keys) {
         let mut buf = Vec::new();
         told.encode(&mut buf);

@@ -140,6 +140,8 @@ pub struct SlotCopyStart<'a> {
     pub at: SlotPosition,
     /// The slot's latest epochs at the owner, each with the effect count at which it began.
     pub history: EpochHistory,
+    /// The effect count at which an owner last dropped the slot's keys. 0: never.
+    pub dropped_at: u64,
     /// Set for a partial copy. `None`: all keys follow, and the receiver drops what it holds of the slot.
     pub rejoin: Option<PartialCopy<'a>>,
 }
@@ -334,14 +336,15 @@ fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>
         return Err(ReplicateError::Field(kind::FILL_BEGIN));
     }
     let history = EpochHistory((0..epochs).map(|_| read_position(reader)).collect::<Result<_, _>>()?);
+    let dropped_at = reader.u64()?;
     if reader.is_empty() {
-        return Ok(SlotCopyStart { slot, at, history, rejoin: None });
+        return Ok(SlotCopyStart { slot, at, history, dropped_at, rejoin: None });
     }
     let (from, row, mut keys) = (read_position(reader)?, reader.length_prefixed_bytes()?, Vec::new());
     while !reader.is_empty() {
         keys.push((reader.u8()?, reader.u32()?));
     }
-    Ok(SlotCopyStart { slot, at, history, rejoin: Some(PartialCopy { from, keys, row }) })
+    Ok(SlotCopyStart { slot, at, history, dropped_at, rejoin: Some(PartialCopy { from, keys, row }) })
 }
 
 fn read_changes(reader: &mut Reader<'_>) -> Result<Vec<Change>, ReplicateError> {
@@ -452,6 +455,7 @@ pub fn put_slot_copy_start(buf: &mut Vec<u8>, fill: &SlotCopyStart<'_>) {
         put_position(buf, fill.at);
         buf.push(fill.history.0.len() as u8);
         fill.history.0.iter().for_each(|start| put_position(buf, *start));
+        buf.extend_from_slice(&fill.dropped_at.to_le_bytes());
         if let Some(PartialCopy { from, keys, row }) = &fill.rejoin {
             put_position(buf, *from);
             put_bytes(buf, row);

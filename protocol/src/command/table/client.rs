@@ -1,6 +1,6 @@
 //! The subcommands of CLIENT.
 
-use crate::command::{AclCategories as C, CommandSpec, ConnectionEffect, Flags as F, Group};
+use crate::command::{AclCategories as C, CommandSpec, ConnectionEffect, Flags as F, Group, Merge, Spread};
 
 const fn command(name: &'static str, arity: i16, since: &'static str) -> CommandSpec {
     CommandSpec::new(name, arity, Group::Connection, since)
@@ -71,6 +71,7 @@ pub(super) const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
         .docs("Sets whether the connection's reads count as use of the keys.", "O(1)"),
     command("pause", -3, "3.0.0")
         .syntax("milliseconds [WRITE | ALL]")
+        .spread(Spread::AllNodes(Merge::AllOk))
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .acl(&[C::CONNECTION])
         .docs("Delays the commands of all clients for some time.", "O(1)"),
@@ -111,6 +112,7 @@ pub(super) const CLIENT_SUBCOMMANDS: &[CommandSpec] = &[
         .acl(&[C::CONNECTION])
         .docs("Ends the wait of a blocked connection.", "O(1)"),
     command("unpause", 2, "6.2.0")
+        .spread(Spread::AllNodes(Merge::AllOk))
         .flags(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE])
         .acl(&[C::CONNECTION])
         .docs("Ends a pause.", "O(N) for N waiting clients"),

@@ -121,6 +121,10 @@ const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
 ];
 
 const RONDACHE_SUBCOMMANDS: &[CommandSpec] = &[
+    command("admit", 2, "7.4.0").flags(&[F::ADMIN, F::STALE, F::NOSCRIPT]).docs(
+        "For five minutes, lets a second node join although clients use commands that a cluster refuses.",
+        "O(1)",
+    ),
     command("advise", 2, "7.4.0")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .tips(&["nondeterministic_output"])

@@ -13,7 +13,7 @@ use std::{
 
 use rondache_status::{
     ClusterStatus, MemberState, MemberStatus,
-    problems::{Problem, can_add_node_text, diagnose_cluster, problem},
+    problems::{Growth, Problem, diagnose_cluster, problem},
 };
 
 use crate::{
@@ -72,8 +72,8 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     // A user who may not ask for advice still gets the checks.
     let advice = client.query_json("ADVISE").unwrap_or_default();
     avalanche_advice(&advice).for_each(|it| _ = write!(text, "\nnote: {}", render_recommendation(it)));
-    if let Some(obstacles) = status.obstacles.as_ref().filter(|_| !status.is_searching_for_cluster()) {
-        let _ = writeln!(text, "\n{}", can_add_node_text(obstacles));
+    if let Some(Growth { answer, obstacles }) = status.growth.as_ref().filter(|_| !status.is_searching_for_cluster()) {
+        let _ = writeln!(text, "\n{answer}");
         obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));
         text.push('\n');
     }

@@ -135,6 +135,7 @@ pub fn parse(
         }),
         Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
         Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
+        Some(("admit", matches)) => Invocation::Order(AdminCommand::Admit(target(matches)?)),
         Some(("leave", matches)) => Invocation::Order(AdminCommand::Leave(target(matches)?, parse_timeout(matches))),
         Some(("stop", matches)) => Invocation::Order(AdminCommand::Stop(target(matches)?, parse_timeout(matches))),
         Some((name @ ("import" | "export"), matches)) => {
@@ -284,9 +285,12 @@ fn clap_command() -> Command {
         .arg(all.help("The whole cluster; 'rondache leave' ends one node"))
         .args(target_args())
         .arg(timeout);
+    let admit = Command::new("admit")
+        .about("Let a second node join, although some commands will fail then")
+        .args(target_args());
     let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
     let tools =
-        [demo, status, doctor, advise, leave, stop, forget, weight, import, export, secret, completions, manual];
+        [demo, status, doctor, advise, admit, leave, stop, forget, weight, import, export, secret, completions, manual];
     serve_cli::command().subcommands(tools)
 }
 

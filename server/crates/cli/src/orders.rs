@@ -20,6 +20,8 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A command for a running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminCommand {
+    /// Let a second node join, although clients use commands that a cluster refuses.
+    Admit(Target),
     /// Hand all slots over, then exit. The tool waits for this long at most.
     Leave(Target, Duration),
     /// Stop all members. The tool waits for this long at most.
@@ -43,6 +45,13 @@ pub enum AdminCommand {
 /// The node cannot be reached, refuses, or does not end in time.
 pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
     match order {
+        AdminCommand::Admit(target) => {
+            Client::connect(target)?.query(&["RONDACHE", "ADMIT"])?;
+            print_line(
+                "a second node may join within five minutes; 'rondache doctor' names the commands that fail then",
+            );
+            Ok(())
+        }
         AdminCommand::Leave(target, timeout) => leave(target, *timeout),
         AdminCommand::Stop(target, timeout) => stop(target, *timeout),
         AdminCommand::Forget { target, members, is_forced } => {

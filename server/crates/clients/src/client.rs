@@ -24,7 +24,7 @@ use super::mailbox::Mailbox;
 /// A client's connection.
 #[derive(Debug)]
 pub struct Client {
-    /// Unique while the node runs. Never 0.
+    /// Unique in the cluster, and never 0: see [`Clients::new`].
     pub id: u64,
     /// The client's address. Loopback for the Unix socket.
     pub addr: SocketAddr,
@@ -182,6 +182,13 @@ pub struct Clients {
 }
 
 impl Clients {
+    /// An empty registry. Its ids begin at a random number, so that those of different nodes do not meet. They stay
+    /// below 2^53, which JavaScript and Lua can represent.
+    #[must_use]
+    pub fn new(random: u64) -> Self {
+        Self { next_id: AtomicU64::new(random >> 12), ..Self::default() }
+    }
+
     /// Registers a new connection.
     pub fn register(&self, addr: SocketAddr, local_addr: SocketAddr, fd: i32, now_ms: u64) -> Arc<Client> {
         let client = self.create(addr, local_addr, fd, now_ms);
@@ -189,17 +196,15 @@ impl Clients {
         client
     }
 
-    /// Creates a client that CLIENT LIST does not show: another node, a client of another node, or the embedding
-    /// service.
+    /// Creates a client that CLIENT LIST does not show: another node, or the embedding service.
     #[must_use]
     pub fn create_unregistered(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
         self.create(addr, local_addr, -1, now_ms)
     }
 
-    /// Creates an unregistered `Client` for another node's client whose command blocks here. Many such clients share
-    /// `link`, the connection from that node. Each needs its own `Client`, so that its wait can be ended separately.
+    /// Creates an unregistered `Client` for the client `id` of another node. `link` is the connection from that node.
     #[must_use]
-    pub fn for_remote_reader(&self, id: u64, link: &Client) -> Arc<Client> {
+    pub fn of_other_node(id: u64, link: &Client) -> Arc<Client> {
         Self::with_id(id, link.addr, link.local_addr, -1, link.created_ms)
     }
 

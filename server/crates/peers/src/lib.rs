@@ -115,8 +115,8 @@ impl Cluster {
         let mut status = ClusterStatus::standalone(&self.identity, settings.node_name(), own_addrs(settings), name);
         (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
         status.problems = self.problems.list();
-        let obstacles = || self.problems.obstacles.problems_if_clustered(settings.cluster.whole_databases);
-        status.obstacles = (!self.routing.is_clustered()).then(obstacles);
+        let growth = || self.problems.obstacles.growth(settings.cluster.whole_databases, !self.routing.is_clustered());
+        status.growth = self.routing.is_alone().then(growth);
         for me in &mut status.members {
             (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
         }

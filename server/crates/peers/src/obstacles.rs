@@ -1,15 +1,17 @@
 //! Records *obstacles*: commands and scripts that work on a single node, but that a cluster refuses.
 //!
-//! A single node records them, to answer "can I add a node?". In a cluster they are reported as problems, because many
-//! applications swallow the errors.
+//! A single node records them, to answer "can I add a node?". If they come from an application, it lets no second node
+//! join. In a cluster they are reported as problems, because many applications swallow the errors.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{fmt::Write as _, net::SocketAddr};
 
 use parking_lot::Mutex;
 use rondache_config::parameters::show_databases;
 use rondache_protocol::slot::WholeDatabases;
-use rondache_status::problems::Problem;
+use rondache_status::problems::{Growth, Problem};
 use rondache_system::clock;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use super::problems::ONE_TIME_PROBLEM_TTL;
 
@@ -18,8 +20,13 @@ const LISTED_NAMES_MAX: usize = 8;
 /// Recorded names are truncated to this many characters.
 const NAME_LEN_MAX: usize = 80;
 
+/// From this many calls on, commands are taken to come from an application, and not from a person.
+pub const APPLICATION_CALLS_MIN: u8 = 10;
+/// Calls are no longer counted after this many hours without one. That leaves room for a nightly job.
+const COUNTED_HOURS: u64 = 26;
+
 /// Why a cluster refuses a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ObstacleCause {
     /// The command's keys are in several slots.
     SeveralSlots,
@@ -31,12 +38,14 @@ pub enum ObstacleCause {
     Watch,
     /// The command works only on a single node, even if its database keeps all keys in one slot.
     NeedsOneNode,
+    /// A transaction has keys of several slots. A cluster runs it, but isolates it only within each slot.
+    Isolation,
 }
 
 impl ObstacleCause {
     fn text(self) -> &'static str {
         match self {
-            Self::SeveralSlots => "keys of several slots",
+            Self::SeveralSlots | Self::Isolation => "keys of several slots",
             Self::UnnamedKeys => "undeclared keys",
             Self::AllKeys => "all keys in a script or transaction",
             Self::Watch => "WATCH over several slots",
@@ -45,18 +54,35 @@ impl ObstacleCause {
     }
 }
 
-/// The commands that a cluster refuses, as seen since the node's start or `CONFIG RESETSTAT`. They are grouped by
-/// database and remedy. The `bool` is set for the cause `NeedsOneNode`, for which a whole database is no remedy.
+/// The commands that a cluster refuses, as seen since `CONFIG RESETSTAT`.
 #[derive(Debug, Default)]
-pub struct Obstacles(Mutex<BTreeMap<(usize, bool), ObstacleGroup>>);
+pub struct Obstacles {
+    /// Bound: three for each database.
+    groups: Mutex<Vec<ObstacleGroup>>,
+    /// Notified when the groups should be saved.
+    pub(super) changed: Notify,
+}
 
-/// Commands of one database that a cluster refuses, and that have the same remedy.
-#[derive(Debug, Default)]
-struct ObstacleGroup {
+/// Commands of one database that have the same remedy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObstacleGroup {
+    db: usize,
+    /// The cause of all commands. `None`: they have causes for which a whole database is the remedy.
+    cause: Option<ObstacleCause>,
     /// Each command with its clients. The most recent is last.
     commands: Vec<(String, ObstacleCause, Vec<String>)>,
+    /// The calls that have run, up to [`APPLICATION_CALLS_MIN`], and the hour of the last one (Unix time).
+    calls: (u8, u64),
     /// Until when the group is reported as a problem, by the boot clock.
-    until_ms: u64,
+    #[serde(skip)]
+    reported_until_ms: u64,
+    /// Until when a second node may join in spite of the group, by the boot clock.
+    #[serde(skip)]
+    admits_until_ms: u64,
+}
+
+fn unix_hour() -> u64 {
+    clock::unix_ms() / 3_600_000
 }
 
 impl Obstacles {
@@ -64,8 +90,12 @@ impl Obstacles {
     /// also reported as a problem.
     pub fn record(&self, db: usize, (name, cause): (&str, ObstacleCause), client: &str, is_refused: bool) {
         let [name, client] = [name, client].map(|text| text.chars().take(NAME_LEN_MAX).collect::<String>());
-        let mut groups = self.0.lock();
-        let group = groups.entry((db, cause == ObstacleCause::NeedsOneNode)).or_default();
+        let (mut groups, common) = (self.groups.lock(), (cause >= ObstacleCause::NeedsOneNode).then_some(cause));
+        let at = groups.binary_search_by_key(&(db, common), |group| (group.db, group.cause)).unwrap_or_else(|at| {
+            groups.insert(at, ObstacleGroup { db, cause: common, ..ObstacleGroup::default() });
+            at
+        });
+        let group = &mut groups[at];
         let known = group.commands.iter().position(|known| known.0 == name && known.1 == cause);
         let mut clients = known.map(|at| group.commands.remove(at).2).unwrap_or_default();
         if clients.len() < LISTED_NAMES_MAX && !clients.contains(&client) {
@@ -73,67 +103,150 @@ impl Obstacles {
         }
         group.commands.push((name, cause, clients));
         group.commands.drain(..group.commands.len().saturating_sub(LISTED_NAMES_MAX));
+        let calls = (group.recent_calls().min(APPLICATION_CALLS_MIN - 1) + 1, unix_hour());
         if is_refused {
-            group.report_as_problem(db);
+            group.report_as_problem();
+        } else if std::mem::replace(&mut group.calls, calls) != calls {
+            self.changed.notify_one();
         }
     }
 
-    /// Reports as problems all recorded commands that a cluster refuses. Called when a second node has joined.
-    pub fn report_all_as_problems(&self) {
-        self.0.lock().iter_mut().for_each(|((db, _), group)| group.report_as_problem(*db));
+    /// Reports the recent commands as problems, because they fail from now on.
+    pub fn on_second_member(&self) {
+        self.groups.lock().retain_mut(|group| {
+            let is_recent = group.recent_calls() > 0;
+            group.calls.0 = 0;
+            is_recent.then(|| group.report_as_problem()).is_some()
+        });
+        self.changed.notify_one();
+    }
+
+    /// Ends the problems. Commands that have failed lately keep no node out for a while: the other member of a cluster
+    /// of two may only be restarting.
+    pub fn on_last_member(&self) {
+        let mut groups = self.groups.lock();
+        groups.iter_mut().for_each(|group| group.admits_until_ms = std::mem::take(&mut group.reported_until_ms));
+    }
+
+    /// Lets a second node join in the next minutes, in spite of the commands that were recorded so far.
+    pub fn admit(&self) {
+        let until_ms = clock::boot_ms() + ONE_TIME_PROBLEM_TTL.as_millis() as u64;
+        self.groups.lock().iter_mut().for_each(|group| group.admits_until_ms = until_ms);
     }
 
     /// Forgets all obstacles.
     pub fn reset(&self) {
-        self.0.lock().clear();
+        self.groups.lock().clear();
+        self.changed.notify_one();
+    }
+
+    /// The groups that outlast a restart.
+    pub(super) fn to_save(&self) -> Vec<ObstacleGroup> {
+        self.groups.lock().iter().filter(|group| group.recent_calls() > 0).cloned().collect()
+    }
+
+    /// Takes the groups of the last run, except those that the databases in `whole` have mended.
+    pub fn restore(&self, saved: &[ObstacleGroup], whole: WholeDatabases) {
+        let remains =
+            |it: &&ObstacleGroup| it.cause == Some(ObstacleCause::NeedsOneNode) || whole.bits() >> it.db & 1 == 0;
+        *self.groups.lock() = saved.iter().filter(remains).cloned().collect();
     }
 
     /// Returns a problem for each group of commands that the cluster has refused lately.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let (groups, now_ms) = (self.0.lock(), clock::boot_ms());
-        groups.iter().filter(|(_, group)| now_ms < group.until_ms).map(|((db, _), group)| group.problem(*db)).collect()
+        let (groups, now_ms) = (self.groups.lock(), clock::boot_ms());
+        groups.iter().filter(|group| now_ms < group.reported_until_ms).map(ObstacleGroup::problem).collect()
     }
 
-    /// Returns the problems that adding a second node would cause. `whole` is the present value of `whole-databases`,
-    /// which the suggested remedy extends.
-    pub(super) fn problems_if_clustered(&self, whole: WholeDatabases) -> Vec<Problem> {
-        let groups = self.0.lock();
-        let helped = groups.keys().filter(|(_, needs_one_node)| !needs_one_node);
+    /// Why a second node must wait, and what to do. `me` is this node's address for clients.
+    pub(super) fn reason_to_wait(&self, me: SocketAddr) -> Option<Problem> {
+        let groups = self.groups.lock();
+        let group = groups.iter().find(|group| group.keeps_nodes_out())?;
+        Some(Problem {
+            what: format!(
+                "a second node must wait, because a cluster would refuse commands that an application sends to database {}",
+                group.db
+            ),
+            remedy: format!(
+                "'rondache doctor --node {me}' names them, with the remedy. 'rondache admit --node {me}' lets the node in all the same"
+            ),
+        })
+    }
+
+    /// Answers whether a second node may join. `whole` is the setting `whole-databases`, and `may_change` says whether
+    /// a restart can change it.
+    pub(super) fn growth(&self, whole: WholeDatabases, may_change: bool) -> Growth {
+        let groups = self.groups.lock();
+        let helped = groups.iter().filter(|group| group.cause.is_none());
         let wanted =
-            show_databases(WholeDatabases::from_bits(helped.fold(whole.bits(), |bits, (db, _)| bits | 1 << db)));
-        let describe = |((db, needs_one_node), group): (&(usize, bool), &ObstacleGroup)| Problem {
-            what: format!("in database {db} a cluster would refuse {}", group.format_commands()),
-            remedy: match needs_one_node {
-                true => CHANGE_APPLICATION_REMEDY.to_owned(),
-                false => format!(
-                    "send SHUTDOWN SAVE, and start this node again with --whole-databases {wanted}. It keeps its keys. \
-                     Database {db} then has failover, but must fit into one node, and MOVE cannot leave it. Run your application, \
-                     and ask again"
-                ),
-            },
+            show_databases(WholeDatabases::from_bits(helped.fold(whole.bits(), |bits, group| bits | 1 << group.db)));
+        let other = if whole.bits() == 0 {
+            "a whole database".to_owned()
+        } else {
+            format!("database {}", whole.bits().trailing_zeros())
         };
-        groups.iter().map(describe).collect()
+        let describe = |group: &ObstacleGroup| {
+            let (db, mut verb) = (group.db, "refuse");
+            let mut remedy =
+                format!("let these clients use {other}, where any keys go together, and send CONFIG RESETSTAT");
+            match group.cause {
+                Some(ObstacleCause::Isolation) => {
+                    (verb, remedy) = ("run, but isolate only within each slot,", format!("if that matters, {remedy}"));
+                }
+                Some(_) => remedy = format!("{CHANGE_APPLICATION_REMEDY}. Then send CONFIG RESETSTAT"),
+                None if may_change => {
+                    remedy += &format!(
+                        ". Or restart this node with --whole-databases {wanted}: database {db} then gains failover from more nodes, \
+                     but no room. A node that runs with --dir keeps its keys; otherwise use 'rondache export' and 'rondache import'"
+                    )
+                }
+                None => {}
+            }
+            Problem { what: format!("in database {db} a cluster would {verb} {}", group.format_commands()), remedy }
+        };
+        let answer = match groups.iter().any(ObstacleGroup::is_of_application) {
+            true => "Not yet.",
+            false if groups.is_empty() => "Yes: a cluster would accept all commands that this node has seen.",
+            false => "Yes, but note:",
+        };
+        Growth { answer: format!("Can I add a node? {answer}"), obstacles: groups.iter().map(describe).collect() }
     }
 }
 
 const CHANGE_APPLICATION_REMEDY: &str = "change the application: no setting makes this work in a cluster";
 
 impl ObstacleGroup {
-    fn report_as_problem(&mut self, db: usize) {
-        let now_ms = clock::boot_ms();
-        if std::mem::replace(&mut self.until_ms, now_ms + ONE_TIME_PROBLEM_TTL.as_millis() as u64) <= now_ms {
-            let Problem { what, remedy } = self.problem(db);
+    fn recent_calls(&self) -> u8 {
+        if unix_hour() < self.calls.1 + COUNTED_HOURS { self.calls.0 } else { 0 }
+    }
+
+    fn is_of_application(&self) -> bool {
+        self.cause != Some(ObstacleCause::Isolation) && self.recent_calls() >= APPLICATION_CALLS_MIN
+    }
+
+    fn keeps_nodes_out(&self) -> bool {
+        self.is_of_application() && self.admits_until_ms <= clock::boot_ms()
+    }
+
+    fn report_as_problem(&mut self) {
+        let (db, now_ms) = (self.db, clock::boot_ms());
+        if self.cause == Some(ObstacleCause::Isolation) {
+            tracing::warn!("in database {db} the cluster isolates {} only within each slot", self.format_commands());
+        } else if std::mem::replace(&mut self.reported_until_ms, now_ms + ONE_TIME_PROBLEM_TTL.as_millis() as u64)
+            <= now_ms
+        {
+            let Problem { what, remedy } = self.problem();
             tracing::warn!("{what}; {remedy}");
         }
     }
 
-    fn problem(&self, db: usize) -> Problem {
-        let remedy = match self.commands.first() {
-            Some((_, ObstacleCause::NeedsOneNode, _)) => CHANGE_APPLICATION_REMEDY,
-            _ => "let these clients use a whole database (by default 8 to 15), or give their keys a common {tag}",
+    fn problem(&self) -> Problem {
+        let remedy = match self.cause {
+            Some(_) => CHANGE_APPLICATION_REMEDY,
+            None => "let these clients use a whole database (by default 8 to 15), or give their keys a common {tag}",
         };
         Problem {
-            what: format!("in database {db} the cluster refuses {}", self.format_commands()),
+            what: format!("in database {} the cluster refuses {}", self.db, self.format_commands()),
             remedy: remedy.to_owned(),
         }
     }

@@ -26,7 +26,7 @@ const PROBLEMS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct Problems {
     /// Maps each problem's description to its remedy and its expiry time.
-    present: Mutex<BTreeMap<String, (&'static str, Instant)>>,
+    present: Mutex<BTreeMap<String, (String, Instant)>>,
     losses: Mutex<DataLossCounts>,
     /// The commands that a cluster refuses.
     pub obstacles: Obstacles,
@@ -35,7 +35,7 @@ pub struct Problems {
 impl Problems {
     /// Shows a problem for the time `lasts`, and logs it if it is new. `what` identifies it, so it must not contain
     /// figures that change.
-    pub fn raise(&self, lasts: Duration, what: String, remedy: &'static str) {
+    pub fn raise(&self, lasts: Duration, what: String, remedy: &str) {
         let (mut all, now) = (self.present.lock(), Instant::now());
         all.retain(|_, (_, until)| *until > now);
         if !all.contains_key(&what) {
@@ -44,7 +44,7 @@ impl Problems {
             }
             tracing::warn!("{what}; {remedy}");
         }
-        all.insert(what, (remedy, now + lasts));
+        all.insert(what, (remedy.to_owned(), now + lasts));
     }
 
     /// Counts a loss of data, unless `count` is 0. It is shown as a problem for an hour, so that an operator can still
@@ -75,7 +75,7 @@ impl Problems {
         let (all, now) = (self.present.lock(), Instant::now());
         let present = all.iter().filter(|(_, (_, until))| *until > now);
         present
-            .map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: (*remedy).to_owned() })
+            .map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: remedy.clone() })
             .chain(self.obstacles.problems())
             .collect()
     }

@@ -20,7 +20,7 @@ use rondache_cluster::member::{MemberInfo, View};
 use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};
 
-use super::{bus::credentials::ClusterFacts, thread::net::ClusterNet};
+use super::{bus::credentials::ClusterFacts, obstacles::ObstacleGroup, problems::Problems, thread::net::ClusterNet};
 
 /// The first word of the file, and the version of the format.
 const MAGIC: &str = "rondache-cluster 1 ";
@@ -43,6 +43,9 @@ pub struct SavedCluster {
     pub dir_id: Option<u64>,
     /// The other members.
     pub members: Vec<SavedMember>,
+    /// What the clients of a single node have done that a cluster refuses.
+    #[serde(default)]
+    pub obstacles: Vec<ObstacleGroup>,
 }
 
 /// Another member of that cluster.
@@ -144,11 +147,12 @@ pub async fn keep_file_updated(
     name: String,
     path: PathBuf,
     before: Option<SavedCluster>,
+    problems: Arc<Problems>,
 ) {
     let Ok(Some(joined)) = net.joined.wait_for(Option::is_some).await.map(|joined| *joined) else { return };
     // Keep the saved members only if the node has joined the same cluster as before.
     let members = before.filter(|before| before.facts == joined.facts).map(|before| before.members).unwrap_or_default();
-    let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members };
+    let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members, obstacles: Vec::new() };
     let path: Arc<Path> = path.into();
     let (mut written, mut is_told) = (None, false);
     loop {
@@ -163,6 +167,7 @@ pub async fn keep_file_updated(
         saved.update_members(&view, &me, clock::unix_ms());
         let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
         if written.as_ref() != Some(&infos) {
+            saved.obstacles = problems.obstacles.to_save();
             let (saved, path) = (saved.clone(), path.clone());
             // Disks may be slow, and gossip runs on this thread.
             let result = tokio::task::spawn_blocking(move || saved.write(&path).map_err(|error| (path, error))).await;
@@ -175,10 +180,13 @@ pub async fn keep_file_updated(
                 _ => {}
             }
         }
-        if net.view.changed().await.is_err() {
-            return;
+        tokio::select! {
+            changed = net.view.changed() => match changed {
+                Ok(()) => tokio::time::sleep(WRITE_DEBOUNCE).await,
+                Err(_) => return,
+            },
+            () = problems.obstacles.changed.notified() => written = None,
         }
-        tokio::time::sleep(WRITE_DEBOUNCE).await;
     }
 }
 
@@ -215,7 +223,7 @@ mod tests {
             whole_databases: WholeDatabases::ALL_BUT_DB_0,
         };
         let members = members.iter().map(|id| SavedMember { info: info(*id, 1), seen_ms: 5 }).collect();
-        SavedCluster { name: "shop".to_owned(), facts, dir_id: Some(1), members }
+        SavedCluster { name: "shop".to_owned(), facts, dir_id: Some(1), members, obstacles: Vec::new() }
     }
 
     fn view(members: &[u128]) -> View {

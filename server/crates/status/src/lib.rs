@@ -81,8 +81,8 @@ pub struct ClusterStatus {
     pub headroom_bytes: Option<i64>,
     /// What is wrong with the node that made this snapshot.
     pub problems: Vec<Problem>,
-    /// For a single node: what its clients do that a cluster would refuse.
-    pub obstacles: Option<Vec<Problem>>,
+    /// For a single node: whether a second one may join.
+    pub growth: Option<problems::Growth>,
     /// Observations that are problems for some applications only.
     pub hints: Vec<Problem>,
 }
@@ -320,7 +320,7 @@ impl ClusterStatus {
             links: Vec::new(),
             headroom_bytes: None,
             problems: Vec::new(),
-            obstacles: None,
+            growth: None,
             hints: Vec::new(),
         }
     }

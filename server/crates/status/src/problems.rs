@@ -130,13 +130,13 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
     problems
 }
 
-/// Returns the line that answers "Can I add a node?" for a single node with these obstacles.
-#[must_use]
-pub fn can_add_node_text(obstacles: &[Problem]) -> &'static str {
-    match obstacles {
-        [] => "Can I add a node? Yes: a cluster would accept all commands since this node's start or RESETSTAT.",
-        _ => "Can I add a node? Not yet.",
-    }
+/// Whether a single node can become a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Growth {
+    /// The question with its answer, as a line of text.
+    pub answer: String,
+    /// What the node's clients do that a cluster would refuse, or run differently.
+    pub obstacles: Vec<Problem>,
 }
 
 #[cfg(test)]

@@ -168,6 +168,7 @@ impl SimNode {
         let mut file = ClusterFile { before: SavedCluster::read(&path).expect("a whole file"), path };
         let last_run_files = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
         let saved = file.before.unwrap_or_else(|| SavedCluster {
+            obstacles: Vec::new(),
             name: String::new(),
             facts: ClusterFacts { id: ClusterId(1), hash_seed: HASH_SEED, whole_databases },
             dir_id: options.has_dir.then(|| fastrand::u64(..)),

@@ -68,7 +68,7 @@ impl DeferredFrameQueue {
         let mut queue = self.0.lock();
         let queue_len = queue.invalidations.len();
         let (stale, is_full) = match stale {
-            Invalidation::Key(key) | Invalidation::KeyBy(_, key) | Invalidation::ReadBy(_, key)
+            Invalidation::Key(_, key) | Invalidation::ReadBy(_, key)
                 if queue_len + key.len() > INVALIDATIONS_BYTES_MAX =>
             {
                 (Invalidation::All, true)
@@ -119,12 +119,12 @@ mod tests {
     fn peer_that_is_too_far_behind_is_told_that_all_keys_are_stale() {
         let late = DeferredFrameQueue::default();
         let key = vec![b'k'; INVALIDATIONS_BYTES_MAX / 4];
-        (0..5).for_each(|_| late.push_invalidation(Invalidation::Key(&key)));
-        late.push_invalidation(Invalidation::Key(b"last"));
+        (0..5).for_each(|_| late.push_invalidation(Invalidation::Key(0, &key)));
+        late.push_invalidation(Invalidation::Key(0, b"last"));
         let told = take_payloads(&late);
         let told: Vec<_> = told.iter().map(|payload| Invalidation::decode(payload).unwrap()).collect();
         assert_eq!(told[0], Invalidation::All);
-        assert_eq!(told.last(), Some(&Invalidation::Key(b"last")));
+        assert_eq!(told.last(), Some(&Invalidation::Key(0, b"last")));
         assert!(told.len() <= 3, "{}", told.len());
     }
 }

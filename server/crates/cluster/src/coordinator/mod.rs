@@ -366,7 +366,7 @@ impl Coordinator {
         self.publishing.schedule_at(now_ms);
     }
 
-    /// Sets how many handoffs may begin per tick in the whole cluster.
+    /// Sets how many handoffs may begin per tick in the whole cluster. With 0, only a leaving node begins any.
     pub fn set_handoffs_max(&mut self, handoffs_max: usize) {
         self.settings.handoffs_max = handoffs_max;
     }

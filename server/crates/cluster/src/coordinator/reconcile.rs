@@ -173,6 +173,9 @@ impl Coordinator {
     /// How many handoffs this node may begin per tick: the cluster's limit, divided among the owners with slots to
     /// move.
     fn handoff_budget_per_tick(&self) -> usize {
+        if self.settings.handoffs_max == 0 && !self.is_leaving {
+            return 0;
+        }
         let owners = if self.is_leaving { 1 } else { self.placement_diff().owners_with_slots_to_move().max(1) };
         (self.settings.handoffs_max / owners).max(HANDOFFS_PER_TICK_MIN)
     }

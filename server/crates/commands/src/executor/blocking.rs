@@ -15,7 +15,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use rondache_clients::hub::tracking::LOCAL_ORIGIN_ID;
+use rondache_clients::client::Clients;
 use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
@@ -47,16 +47,14 @@ pub(super) fn block_on_keys(
     let client = match executor.conditions.caller == Caller::Link {
         // Many remote clients share one link. Give this one its own client entry, so that its wait can be ended
         // individually.
-        true => executor.node.clients.for_remote_reader(executor.ks.command_context().reader.id, &session.client),
+        true => Clients::of_other_node(executor.ks.command_context().reader.id, &session.client),
         false => session.client.clone(),
     };
-    let is_tracked = session.pushes.tracking.as_ref().is_some_and(|state| state.records_reads());
     let waiting = BlockedCommand {
         command_context: CommandContext { client_id: client.id, ..*executor.ks.command_context() },
         client,
         turn: executor.node.blocked.assign_queue_position(session.previous_queue_position()),
-        resp: session.resp,
-        tracked_by: session.pushes.tracked_by.or(is_tracked.then_some((LOCAL_ORIGIN_ID, session.client.id))),
+        request_options: session.request_options(),
         command,
         has_rewritten_args: spec.resolved.is_some(),
         args: spec.resolved.unwrap_or_else(|| args.to_owned_args()),
@@ -188,10 +186,7 @@ fn rerun_handler(
     command: &Command,
     args: &Args<'_>,
 ) -> RetryOutcome {
-    let mut session = Session::new(waiting.client.clone(), Caller::Node);
-    (session.db, session.resp, session.pushes.tracked_by) =
-        (waiting.command_context.db, waiting.resp, waiting.tracked_by);
-    session.update_is_plain();
+    let mut session = Session::for_request(waiting.client.clone(), &waiting.request_options);
     let (mut reply, messages_before) = (Vec::new(), waiting.client.mailbox.received_count());
     executor.ks.clear_written_slots();
     let called = executor.call_handler(
@@ -222,7 +217,7 @@ fn rerun_handler(
         (Err(error), _) => {
             executor.stats.count_failure(command.index, &error);
             reply.clear();
-            ReplyWriter::new(&mut reply, waiting.resp).error(error.to_string());
+            ReplyWriter::new(&mut reply, session.resp).error(error.to_string());
             RetryOutcome::Answered(BlockedReply { reply, messages_before, ..BlockedReply::default() })
         }
     }

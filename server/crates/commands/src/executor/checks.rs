@@ -147,7 +147,7 @@ impl Executor<'_, '_> {
                 .check_allowed_in_cluster_transaction(db, spec, args)
                 .inspect_err(|_| self.record_cluster_obstacle(session, spec, args));
             let checked = queued.and_then(|()| self.check_session_change(session, db, spec, args));
-            if self.conditions.is_clustered {
+            if !self.is_alone() {
                 checked?;
             }
         }

@@ -337,7 +337,8 @@ impl<'e, 's> Executor<'e, 's> {
                 ExecutionTarget::Here => {}
                 place => return remote(place),
             }
-        } else if !spec.single_key && !self.conditions.is_clustered && !is_redirected {
+        }
+        if !spec.single_key && self.is_alone() && !is_redirected {
             self.record_if_cluster_would_refuse(session, spec, planned);
         }
         // Evict before commands that may need memory. That includes scripts (whose commands get the OOM check one by
@@ -861,10 +862,10 @@ pub struct ForwardedGroupState {
 }
 
 impl ForwardedGroupState {
-    /// The state for executing `group`. `ends` is an empty buffer. `link` is the client id of the other node's link.
-    pub fn new(ends: Vec<(Status, usize)>, group: &RequestGroup<'_>, link: u64, full_at: usize) -> Self {
+    /// The state for executing `group`. `ends` is an empty buffer.
+    pub fn new(ends: Vec<(Status, usize)>, group: &RequestGroup<'_>, full_at: usize) -> Self {
         let request_options = &group.request_options;
-        let id = local_id_for_remote_client(link, request_options.client | request_options.reader);
+        let id = request_options.client | request_options.reader;
         Self {
             ends,
             first: group.first,
@@ -883,10 +884,4 @@ impl ForwardedGroupState {
         let behind = if self.is_unit { 0 } else { self.ends.len() as u64 };
         WriteId { origin: self.first.origin, number: self.first.number.wrapping_add(behind) }
     }
-}
-
-/// Builds a local id for a client of another node. The top bit keeps it distinct from the ids of this node's own
-/// clients.
-pub fn local_id_for_remote_client(link: u64, client: u64) -> u64 {
-    1 << 63 | link << 32 ^ client
 }

@@ -194,7 +194,7 @@ pub fn run_on(
     executor.conditions.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
     let group = |first| RequestGroup { request_options: RequestOptions::default(), count: 1, first, requests: &[] };
     let mut served =
-        command_context.write_id.map(|first| ForwardedGroupState::new(Vec::new(), &group(first), 0, usize::MAX));
+        command_context.write_id.map(|first| ForwardedGroupState::new(Vec::new(), &group(first), usize::MAX));
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();
     let end = Batch::default().run(

@@ -60,7 +60,16 @@ impl Executor<'_, '_> {
         {
             return Ok(self.route_to_slot(first.slot, reads_replica));
         }
-        self.route_general_case(spec, planned, reads_replica)
+        match self.route_general_case(spec, planned, reads_replica) {
+            Err(_) | Ok(ExecutionTarget::FirstReady) if self.is_alone() => Ok(ExecutionTarget::Here),
+            routed => routed,
+        }
+    }
+
+    /// Whether a command may use any keys, because this node has no other members.
+    #[inline]
+    pub(super) fn is_alone(&self) -> bool {
+        !self.conditions.is_clustered || self.node.cluster.routing.is_alone()
     }
 
     #[inline]
@@ -183,6 +192,7 @@ impl Executor<'_, '_> {
         watched: Slots,
     ) -> Result<ExecutionTarget, CommandError> {
         match slots {
+            Slots::Many if self.is_alone() => Ok(ExecutionTarget::Here),
             // The watched keys must share a slot, because one owner decides for the whole transaction whether they have
             // changed.
             Slots::Many if watched == Slots::Many || self.conditions.caller.is_node() => Err(CROSS_SLOT),

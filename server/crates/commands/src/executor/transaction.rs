@@ -279,15 +279,18 @@ impl Executor<'_, '_> {
 
     /// Locks the shards of all queued commands and watched keys. Locks all shards if a command walks the keyspace, or
     /// if a script runs on a single node, where it may use any key.
-    fn lock_transaction_shards(&mut self, session: &Session, commands: &[QueuedCommand<'_>]) -> Result<(), Busy> {
+    fn lock_transaction_shards(&mut self, session: &mut Session, commands: &[QueuedCommand<'_>]) -> Result<(), Busy> {
         let mut shards = Vec::new();
         for queued in commands {
             if uses_all_slots(queued.db, queued.command.spec, &queued.args)
-                || queued.has_flags(Flags::RUNS_COMMANDS) && !self.conditions.is_clustered
+                || queued.has_flags(Flags::RUNS_COMMANDS) && self.is_alone()
             {
                 return self.ks.lock(ShardsToLock::All);
             }
             append_shards_of_keys(queued.db, queued.command.spec, &queued.args, &mut shards);
+        }
+        if shards.iter().any(|shard| *shard != shards[0]) && self.is_alone() {
+            self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Isolation);
         }
         for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
             shards.push(self.node.store.key(*db, key).shard());

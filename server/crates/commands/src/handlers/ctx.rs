@@ -304,17 +304,14 @@ impl Ctx<'_, '_> {
 #[cold]
 pub(crate) fn track_read_keys(node: &Node, session: &Session, spec: &'static CommandSpec, args: &Args<'_>) {
     let reads = spec.flags.contains(Flags::READONLY) && !spec.flags.contains(Flags::RUNS_COMMANDS);
-    if !reads
-        || session.pushes.tracked_by.is_none()
-            && !session.pushes.tracking.as_ref().is_some_and(|state| state.records_reads())
-    {
+    if !reads || !session.tracks_reads() {
         return;
     }
     let found = keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
     let keys = found.iter().map(|key| args.get(key.index));
-    match session.pushes.tracked_by {
-        Some(reader) => keys.for_each(|key| node.hub.tracking.record_or_forward_read(reader, key)),
-        None => node.hub.tracking.record_reads(session.client.id, keys),
+    match session.caller.is_node() {
+        true => keys.for_each(|key| node.hub.tracking.record_or_forward_read(session.client.id, key)),
+        false => node.hub.tracking.record_reads(session.client.id, keys),
     }
 }
 

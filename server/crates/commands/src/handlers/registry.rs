@@ -23,9 +23,8 @@ static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
 });
 
 /// Whether a command must wait for the replies to the client's earlier remote requests. PUBLISH waits, so that
-/// subscribers can read the earlier writes. A login, RESET or WATCH waits, because it changes the session's user or
-/// watched keys. If an earlier request's slot moves to this node, the request runs here after all, and must still see
-/// the old user and watched keys.
+/// subscribers can read the earlier writes. WATCH waits, so that they do not abort its transaction. A login or RESET
+/// waits, so that the earlier requests end under the user who has sent them.
 fn is_barrier(spec: &CommandSpec) -> bool {
     use ConnectionEffect::{LogsIn, Resets, Watches};
     spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE) || matches!(spec.connection, LogsIn | Resets | Watches)

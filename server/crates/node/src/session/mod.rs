@@ -20,7 +20,7 @@ use rondache_clients::{
     hub::{
         PushHub,
         channels::{Channels, SubscriptionKind, Subscriptions},
-        tracking::{GlobalClientId, Options, Tracker, TrackingState},
+        tracking::{Options, Tracker, TrackingState},
     },
 };
 use rondache_config::settings::Settings;
@@ -64,8 +64,9 @@ pub struct Session {
     /// The state of reads that wait for other clients to load their keys from the origin.
     pub read_wait: OriginLoadWait,
     /// Rate-limits `Node::record_cluster_incompatibility`, so that it records each command of this client at most once
-    /// a second. Holds the second of the latest call (boot clock), and the hashes of the commands recorded in it.
-    pub(crate) obstacles: (u64, Vec<u64>),
+    /// a second. Holds the second of the latest call (boot clock), the hashes of the commands recorded in it, and
+    /// the number of all calls.
+    pub(crate) obstacles: (u64, Vec<u64>, u8),
     /// Whether commands can skip the special checks: the client is logged in, gets all replies, is not at the sentinel
     /// port, and has no transaction, subscriptions or tracking. [`Session::update_is_plain`] updates it.
     pub is_plain: bool,
@@ -110,8 +111,8 @@ pub struct PushState {
     pub subscriptions: Option<Box<Subscriptions>>,
     /// CLIENT TRACKING
     pub tracking: Option<Box<TrackingState>>,
-    /// During a remote request of a client with CLIENT TRACKING: that client. The keys read are tracked for it.
-    pub tracked_by: Option<GlobalClientId>,
+    /// Whether the running remote request has asked to track the keys that it reads.
+    is_tracked: bool,
 }
 
 /// The client's state at other nodes.
@@ -264,7 +265,7 @@ impl Session {
             && self.modes.reply_mode == ReplyMode::On
             && self.pushes.subscriptions.is_none()
             && self.pushes.tracking.is_none()
-            && self.pushes.tracked_by.is_none();
+            && !self.pushes.is_tracked;
         self.is_plain = is_plain && self.transaction.is_none();
         // Only the client's own session updates `Client::is_plain`. A session that runs the client's remote requests
         // may share the same `Client`, and must not overwrite the flag.
@@ -335,10 +336,43 @@ impl Session {
         self.update_is_plain();
     }
 
-    /// Adopts the connection state (database, protocol, modes) that came with a remote request. `origin` identifies the
-    /// sending worker.
-    pub fn adopt_request_options(&mut self, request_options: &RequestOptions, origin: u64) {
-        self.pushes.tracked_by = request_options.is_tracked.then_some((origin, request_options.client));
+    /// Whether the keys that the running command reads must be tracked for the client.
+    pub fn tracks_reads(&self) -> bool {
+        self.pushes.is_tracked || self.pushes.tracking.as_ref().is_some_and(|state| state.records_reads())
+    }
+
+    /// The state that the running command takes along if it continues later, or at another node.
+    #[inline]
+    pub fn request_options(&self) -> RequestOptions {
+        RequestOptions {
+            db: self.db as u8,
+            is_resp3: self.resp == RespVersion::V3,
+            no_touch: self.modes.no_touch,
+            is_tracked: self.tracks_reads(),
+            ..RequestOptions::default()
+        }
+    }
+
+    /// The session in which a request of `client` continues. It has only the state that the request carries: the
+    /// client's own session is at another node, or has gone on to later requests.
+    pub fn for_request(client: Arc<Client>, request_options: &RequestOptions) -> Self {
+        let mut session = Self::new(client, Caller::Node);
+        session.adopt_request_options(request_options);
+        session
+    }
+
+    /// Lets `run` use the client's own session like that of a remote request, which always gets its reply.
+    pub fn lend<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
+        let own = (std::mem::replace(&mut self.caller, Caller::Node), std::mem::take(&mut self.modes.reply_mode));
+        let result = run(self);
+        (self.caller, self.modes.reply_mode) = own;
+        self.update_is_plain();
+        result
+    }
+
+    /// Takes over the state from [`Session::request_options`].
+    pub fn adopt_request_options(&mut self, request_options: &RequestOptions) {
+        self.pushes.is_tracked = request_options.is_tracked;
         self.db = usize::from(request_options.db).min(rondache_store::DATABASES - 1);
         self.resp = if request_options.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         self.modes.no_touch = request_options.no_touch;

@@ -8,7 +8,7 @@ use rondache_request::{
 };
 use rondache_store::keyspace::Keyspace;
 
-use super::Session;
+use super::{Session, Watch};
 
 /// Commands that are queued until EXEC.
 ///
@@ -70,6 +70,11 @@ pub fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
     session.remote.watched = Slots::None;
     let Some(watch) = session.watch.take() else { return };
     session.client.facts().watched = 0;
+    end_watch(watch, ks);
+}
+
+/// Removes a watch from its keys.
+pub fn end_watch(watch: Watch, ks: &mut Keyspace<'_>) {
     let keys = watch.keys;
     drop(watch.flag);
     for (id, _) in keys {

@@ -16,6 +16,8 @@ pub struct WrittenSlots {
     positions: HashMap<u16, SlotPosition>,
     /// The set of written slots. Used once there are too many to store a position for each.
     slots: Option<Box<SlotBitmap>>,
+    /// Set between a WAIT and the next write: whether all replicas had the writes.
+    pub were_confirmed: Option<bool>,
 }
 
 const WORD_BITS: usize = u64::BITS as usize;
@@ -46,10 +48,24 @@ impl WrittenSlots {
     /// Records a write to a slot, and the slot's new position.
     #[inline]
     pub(crate) fn record_write(&mut self, slot: u16, at: SlotPosition) {
+        if self.were_confirmed.is_some() {
+            self.forget_reported();
+        }
         match &mut self.slots {
             Some(slots) => slots.insert(slot),
             None if self.positions.len() < POSITIONS_MAX => _ = self.positions.insert(slot, at),
             None => self.record_write_at_capacity(slot, at),
+        }
+    }
+
+    /// Forgets what WAIT has reported. Otherwise one lost write would fail every later WAIT of a pooled connection.
+    #[cold]
+    fn forget_reported(&mut self) {
+        match self.were_confirmed.take() {
+            Some(true) => *self = Self::default(),
+            // An owner waits for a position with the epoch 0, but does not check whether the write was lost.
+            Some(false) => self.positions.values_mut().for_each(|at| at.epoch = 0),
+            None => {}
         }
     }
 
@@ -67,7 +83,7 @@ impl WrittenSlots {
 
     /// Records a write to every slot.
     pub fn record_write_to_all_slots(&mut self) {
-        self.positions.clear();
+        *self = Self::default();
         self.slots.get_or_insert_default().0.fill(u64::MAX);
     }
 

@@ -11,8 +11,9 @@ use std::{
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rondache_clients::{client::Client, hub::tracking::GlobalClientId};
+use rondache_clients::client::Client;
 use rondache_protocol::{
+    bus::forward::RequestOptions,
     command::{self, Flags},
     resp::writer::{ReplyWriter, RespVersion},
 };
@@ -46,10 +47,8 @@ pub struct BlockedCommand {
     pub command_context: CommandContext,
     /// The command's position among blocked clients: see [`BlockedCommands::assign_queue_position`].
     pub turn: u64,
-    /// The protocol version of its reply.
-    pub resp: RespVersion,
-    /// The client's id, if it has CLIENT TRACKING on for this command's reads.
-    pub tracked_by: Option<GlobalClientId>,
+    /// The state of the client's connection.
+    pub request_options: RequestOptions,
     /// The command's index in the table.
     pub command: u16,
     /// The request, which runs again when a key changes.
@@ -117,7 +116,8 @@ pub struct BlockedReply {
 /// The connection's handle of its blocked command.
 #[derive(Debug)]
 pub struct BlockedHandle {
-    ticket: Ticket,
+    /// Identifies this wait.
+    pub ticket: Ticket,
     waiting: Arc<BlockedCommand>,
     /// Whether the client wants no reply (CLIENT REPLY).
     pub is_silent: bool,
@@ -206,7 +206,12 @@ impl BlockedCommands {
     /// Ends a client's wait (CLIENT UNBLOCK), either like its timeout or with an error. Returns `false` if the client
     /// is not blocked, or is being served at this moment.
     pub fn unblock(&self, stats: &Stats, client_id: u64, with_error: bool) -> bool {
-        let Some((ticket, waiting)) = self.find_by_client_id(client_id) else { return false };
+        self.find_by_client_id(client_id).is_some_and(|(ticket, _)| self.unblock_ticket(stats, ticket, with_error))
+    }
+
+    /// Like [`Self::unblock`], but never ends a later wait of the same client.
+    pub fn unblock_ticket(&self, stats: &Stats, ticket: Ticket, with_error: bool) -> bool {
+        let Some(waiting) = self.find_by_ticket(ticket) else { return false };
         self.try_unblock_with_reply(ticket, &waiting, |reply| {
             stats.count_outside_batch(|stats| stats.count_call(waiting.command));
             if with_error {
@@ -259,6 +264,13 @@ impl BlockedCommands {
         self.by_ticket.get(&ticket).map(|entry| entry.value().clone())
     }
 
+    fn unregister(&self, ticket: Ticket, waiting: &BlockedCommand) {
+        self.by_ticket.remove(&ticket);
+        // After a broken link, the client may already wait again through the next one.
+        self.by_client.remove_if(&waiting.client.id, |_, latest| *latest == ticket);
+        waiting.client.facts().is_blocked = false;
+    }
+
     /// Unregisters a blocked command, lets `write` append to the reply in `answer`, and sends that to the client. The
     /// caller has taken `sender` out of `waiting.answer`.
     pub fn unregister_and_reply(
@@ -270,10 +282,9 @@ impl BlockedCommands {
         write: impl FnOnce(&mut ReplyWriter<'_>),
     ) {
         // Unregister before replying, because the client may block again as soon as it has the reply.
-        self.by_ticket.remove(&ticket);
-        self.by_client.remove(&waiting.client.id);
-        waiting.client.facts().is_blocked = false;
-        write(&mut ReplyWriter::new(&mut answer.reply, waiting.resp));
+        self.unregister(ticket, waiting);
+        let version = if waiting.request_options.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+        write(&mut ReplyWriter::new(&mut answer.reply, version));
         // The send fails if the connection has ended, and then no reply is needed.
         let _ = sender.send(answer);
     }
@@ -357,12 +368,6 @@ impl BlockedHandle {
         self.waiting.turn
     }
 
-    /// The id of the blocked client.
-    #[must_use]
-    pub fn client_id(&self) -> u64 {
-        self.waiting.client.id
-    }
-
     /// Whether this node owns the slots of all keys of the command.
     #[must_use]
     pub fn are_keys_local(&self, node: &Node) -> bool {
@@ -376,9 +381,7 @@ impl BlockedHandle {
         if self.waiting.answer.lock().take().is_none() {
             return false;
         }
-        node.blocked.by_ticket.remove(&self.ticket);
-        node.blocked.by_client.remove(&self.waiting.client.id);
-        self.waiting.client.facts().is_blocked = false;
+        node.blocked.unregister(self.ticket, &self.waiting);
         self.leave_wait_queues(node);
         true
     }

@@ -43,7 +43,7 @@ impl Node {
     pub fn cluster_status_with_own_stats(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
         let present = self.cluster.standalone_status(&self.settings.load());
-        (status.problems, status.obstacles) = (present.problems, present.obstacles);
+        (status.problems, status.growth) = (present.problems, present.growth);
         status.hints.extend(self.settings.load().shield.iter().filter_map(longer_wait_hint));
         if self.store.has_evicted_non_cache_data() && self.settings.load().keep.is_empty() {
             status.hints.push(problem(

@@ -20,7 +20,10 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use rondache_clients::{client::Clients, hub, pause};
 use rondache_config::settings::{Settings, SettingsCell};
-use rondache_peers::{Cluster, obstacles::ObstacleCause};
+use rondache_peers::{
+    Cluster,
+    obstacles::{APPLICATION_CALLS_MIN, ObstacleCause},
+};
 use rondache_protocol::{
     bus::identity::NodeId,
     command::{CommandSpec, ConnectionEffect, Flags},
@@ -151,10 +154,10 @@ impl Node {
         store.set_disposer(Box::new(move |keys| freeing.free_in_background(keys)));
         Arc::new(Self {
             store,
+            clients: Clients::new(cluster.identity.id.0 as u64),
             cluster,
             settings,
             tls: CurrentTls::default(),
-            clients: Clients::default(),
             blocked: BlockedCommands::default(),
             invalidations: DashMap::new(),
             hub,
@@ -207,12 +210,15 @@ impl Node {
         /// The most distinct commands that are recorded per client and second. Repeats and further ones are skipped,
         /// because recording takes a shared lock.
         const REPORTS_PER_SECOND_MAX: usize = 32;
-        let ((second, noted), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
+        let ((second, noted, calls), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
         if std::mem::replace(second, now_s) != now_s {
             noted.clear();
         }
         let hash = xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), (db << 8 | cause as usize) as u64);
-        if noted.contains(&hash) || noted.len() == REPORTS_PER_SECOND_MAX {
+        // The first calls all count, so that a short burst tells an application from a person.
+        *calls = calls.saturating_add((cause != ObstacleCause::Isolation).into());
+        let counts = cause != ObstacleCause::Isolation && *calls <= APPLICATION_CALLS_MIN;
+        if noted.contains(&hash) && !counts || noted.len() == REPORTS_PER_SECOND_MAX {
             return;
         }
         noted.push(hash);
@@ -220,10 +226,11 @@ impl Node {
         let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
         let client = if client.is_empty() { session.client.facts().lib_name.clone() } else { client };
         let client = if client.is_empty() { host.to_owned() } else { format!("{client} at {host}") };
-        let cause = if self.store.database(db).whole_slot().is_some() { ObstacleCause::NeedsOneNode } else { cause };
+        let cause =
+            if self.store.database(db).whole_slot().is_some() { cause.max(ObstacleCause::NeedsOneNode) } else { cause };
         // Upper-case command names only. A script's name is recognised by the space in it.
         let name = if name.contains(' ') { name.to_owned() } else { name.to_ascii_uppercase() };
-        self.cluster.problems.obstacles.record(db, (&name, cause), &client, self.cluster.routing.is_clustered());
+        self.cluster.problems.obstacles.record(db, (&name, cause), &client, !self.cluster.routing.is_alone());
     }
 
     /// Stops the node. In a cluster it first hands its slots to the other members.

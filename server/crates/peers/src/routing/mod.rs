@@ -75,6 +75,7 @@ pub struct Routing {
     /// The peers at which a script runs for too long. Lock order: before `peers`.
     busy: RwLock<Vec<Identity>>,
     is_clustered: AtomicBool,
+    is_alone: AtomicBool,
     refuses_writes: AtomicBool,
     is_closed: AtomicBool,
     changes: AtomicU64,
@@ -90,6 +91,7 @@ impl Default for Routing {
             peers_version: AtomicU64::new(0),
             busy: RwLock::default(),
             is_clustered: AtomicBool::new(false),
+            is_alone: AtomicBool::new(true),
             refuses_writes: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             changes: AtomicU64::new(0),
@@ -197,17 +199,30 @@ impl Routing {
         }
     }
 
-    /// Whether this node has ever known another member. From then on the rules of a cluster apply: a command may use
-    /// several slots only if it can be split by slot, as MGET can.
+    /// Whether this node has ever known another member. From then on requests are routed by their slots.
     #[inline]
     #[must_use]
     pub fn is_clustered(&self) -> bool {
         self.is_clustered.load(Ordering::Relaxed)
     }
 
-    /// Sets whether a cluster's restrictions on commands with keys in several slots apply: see `is_clustered`.
+    /// Sets whether the node has other members.
     pub fn set_clustered(&self, is_clustered: bool) {
         self.is_clustered.store(is_clustered, Ordering::Release);
+        self.set_alone(!is_clustered);
+    }
+
+    /// Whether this node is the only member, so that a command may use any keys. Otherwise a command may use several
+    /// slots only if it can be split by slot, as MGET can.
+    #[inline]
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        self.is_alone.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::is_alone`]. It must be `false` before a slot is copied or parked.
+    pub fn set_alone(&self, is_alone: bool) {
+        self.is_alone.store(is_alone, Ordering::Release);
     }
 
     /// Sets the peers at which a script runs for too long.

@@ -14,6 +14,7 @@ use rondache_protocol::bus::{
     hello::{Peer, Purpose},
     identity::{ClusterId, Identity},
 };
+use rondache_status::problems::Problem;
 use rondache_system::log_limit::LogRateLimiter;
 use tokio::{
     net::UdpSocket,
@@ -24,7 +25,7 @@ use tokio::{
 
 use super::{
     QueuedControl,
-    joining::{ClusterSearch, JoinResult, SeedPoll},
+    joining::{ClusterSearch, JoinResult, SEED_RETRY_BACKOFF_MAX, SeedPoll},
     net::{ClusterMergeStep, DriverCommand, JoinedCluster},
     reach::Reachability,
 };
@@ -466,6 +467,14 @@ impl Driver {
             && !view.members.values().any(|it| it.info.identity == joiner.identity || joiner.replaces(&it.info))
     }
 
+    /// Why a second node would break this node's clients. Also raises that as a problem, until the node asks again.
+    fn reason_to_stay_alone(&mut self) -> Option<String> {
+        let problems = Some(&self.ends.problems).filter(|_| self.membership.view().quorum_population() == 1)?;
+        let Problem { what, remedy } = problems.obstacles.reason_to_wait(self.membership.me().addrs.client)?;
+        problems.raise(SEED_RETRY_BACKOFF_MAX * 3 / 2, what.clone(), &remedy);
+        Some(format!("{what}; {remedy}"))
+    }
+
     /// Handles another node's one-off request, for example to join. It may be left unanswered: the sender retries.
     fn on_question(&mut self, peer: Peer, question: Question, answer: oneshot::Sender<Answer>) {
         let datagram_key = self.sealer.as_ref().and_then(|sealer| sealer.keys().next());
@@ -488,6 +497,13 @@ impl Driver {
                 Answer::Refused(
                     "it has no quorum; if its missing members are gone for good, use 'rondache forget'".to_owned(),
                 )
+            }
+            Question::Join(id, _)
+                if id == facts.id
+                    && peer.cluster.is_none()
+                    && let Some(reason) = self.reason_to_stay_alone() =>
+            {
+                Answer::Refused(reason)
             }
             Question::Join(id, info) if id == facts.id => match self.membership.on_joiner(self.now_ms(), *info) {
                 true => Answer::Welcome { facts, datagram_key, members: self.membership.member_records() },

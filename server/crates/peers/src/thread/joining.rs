@@ -43,7 +43,7 @@ use crate::{
 /// The pause between two rounds of asking the seeds, while some seed replies.
 const SEED_RETRY_BACKOFF_MIN: Duration = Duration::from_millis(300);
 /// The maximum backoff between two rounds while no seed replies.
-const SEED_RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
+pub(super) const SEED_RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How often the log says that the node is still looking for its cluster.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many former members are asked in a round.

@@ -160,7 +160,13 @@ async fn separately_restarted_parts_of_a_cluster_merge() {
     let again = |id| {
         let shutdown = CancellationToken::new();
         let (mut options, bus) = options(id, "s", &shutdown);
-        options.search.saved = Some(SavedCluster { name: "shop".to_owned(), facts, dir_id: None, members: Vec::new() });
+        options.search.saved = Some(SavedCluster {
+            name: "shop".to_owned(),
+            facts,
+            dir_id: None,
+            members: Vec::new(),
+            obstacles: Vec::new(),
+        });
         start_node_with(options, &shutdown, bus)
     };
     let (first, second) = (again(1), again(2));
@@ -257,7 +263,13 @@ async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seed
     let mut saved = SavedMember { info: first.me.clone(), seen_ms: rondache_system::clock::unix_ms() };
     saved.info.addrs.bus = proxy.local_addr().unwrap();
     let (mut options, bus) = options(2, "s", &shutdown);
-    options.search.saved = Some(SavedCluster { name: "shop".to_owned(), facts, dir_id: None, members: vec![saved] });
+    options.search.saved = Some(SavedCluster {
+        name: "shop".to_owned(),
+        facts,
+        dir_id: None,
+        members: vec![saved],
+        obstacles: Vec::new(),
+    });
     let second = start_node_with(options, &shutdown, bus);
     second.wait_until_joined().await;
     let (proxy, target) = (proxy.listen(8).unwrap(), first.bus);

@@ -237,7 +237,6 @@ impl Workers {
 fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: Arc<Queue>) {
     let worker = Worker::with_sockets(&node);
     standin::install_busy_script_handler(&node);
-    node.hub.tracking.register_worker_origin(worker.links.origin());
     let stats = worker.runner.tools.stats.clone();
     WORKER.set(Some(worker));
     runtime.block_on(async {

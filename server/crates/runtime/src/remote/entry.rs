@@ -12,7 +12,7 @@ use std::{
 use rondache_commands::{
     executor::{
         batch::{BatchEnd, BatchMode, DelayReason, Input, RemoteRequestCollector},
-        execute::{Executor, ForwardedGroupState, PreparedCommand, RemoteRoute},
+        execute::{Executor, PreparedCommand, RemoteRoute},
         place::ExecutionTarget,
     },
     handlers::{generic, registry, timing},
@@ -21,10 +21,8 @@ use rondache_config::settings::Settings;
 use rondache_node::{
     Node,
     session::{
-        Session, Watch,
-        caller::Caller,
-        take_reply_suppression,
-        transaction::{discard_queue, end},
+        Session, take_reply_suppression,
+        transaction::{discard_queue, forget_watch},
         written::encode_slot_positions,
     },
     state::{blocked::BlockedHandle, unacked::UnackedWrite},
@@ -35,15 +33,12 @@ use rondache_peers::{
 };
 use rondache_protocol::{
     bus::{
-        forward::{LoadWaitMode, RequestOptions, Status},
+        forward::{LoadWaitMode, RequestGroup, RequestOptions, Status},
         identity::WriteId,
         replicate::SlotPosition,
     },
     command::{CommandSpec, ConnectionEffect, Flags, Group, Merge},
-    resp::{
-        request::{RequestLimits, RequestParser},
-        writer::{ReplyLimit, RespVersion},
-    },
+    resp::{request::RequestParser, writer::ReplyLimit},
 };
 use rondache_request::{
     args::Args,
@@ -52,13 +47,12 @@ use rondache_request::{
     keys::{Slots, Split, keys_by_slot, mark_slots_refused},
     timeout,
 };
-use rondache_store::keyspace::shielded::ReadingClient;
 use rondache_system::clock;
 
 use super::{
     batch::{
-        BUFFERED_REPLY_BYTES_MAX, Kind, NO_SLOT, NewRequest, PlainBatchState, RemoteBatch, RemoteRequest,
-        RetrySchedule, State, Target, WaitingReads,
+        BUFFERED_REPLY_BYTES_MAX, Kind, NO_SLOT, NewRequest, RemoteBatch, RemoteRequest, RetrySchedule, State, Target,
+        WaitingReads,
         blocking::Blocking,
         first_ready::CrossSlotBlockingPop,
         transaction::{CrossSlotTransaction, Transaction},
@@ -118,9 +112,9 @@ impl<'e> EntryNode<'e> {
             worker.links.recycle_batch(remote);
             return (end, None);
         }
-        if let Kind::Plain(PlainBatchState { begins_watch: true, .. }) = remote.kind {
-            // The owner may still hold an old watch that this batch has ended. Release it first, or the new WATCH would
-            // add its keys to the old watch.
+        if let Kind::Watch { is_first: true } = remote.kind {
+            // The owner may still hold an old watch that this batch has ended. Release it first, or it could stand in for
+            // the new one after a slot has moved there.
             worker.links.release_client_state(self.session.client.id);
         }
         let (client, name) = (&self.session.client, self.session.client.facts().name.clone());
@@ -222,7 +216,7 @@ impl<'e> EntryNode<'e> {
         let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
         let Some(remote) = links.batch_mut(key) else { return false };
         match remote.kind {
-            Kind::Plain(_) | Kind::Blocking(_) | Kind::Everywhere => return false,
+            Kind::Plain(_) | Kind::Blocking(_) | Kind::Watch { .. } | Kind::Everywhere => return false,
             Kind::Transaction(_) => return remote.start_stage(),
             Kind::AllSlots(_) => {
                 let Some(has_progress) = remote.next_all_slots_round(routing) else { return false };
@@ -232,7 +226,11 @@ impl<'e> EntryNode<'e> {
                 links.back_off_batch(key, now);
             }
             Kind::Wait(wait) => {
-                let at = remote.next_wait_poll(now, !routing.has_live_peers());
+                let replicas = remote.gathers.first().map_or(0, |gather| gather.min_integer_reply(remote, 0));
+                if let Some(written) = &mut self.session.remote.written {
+                    written.were_confirmed = Some(replicas >= self.worker.runner.settings.cluster.replicas as i64);
+                }
+                let at = remote.next_wait_poll(now, replicas, !routing.has_live_peers());
                 let Some(remote) = at.and_then(|at| links.schedule_next_poll(key, at)) else { return false };
                 push_wait_poll(routing, self.session, wait.new_request, remote);
                 remote.schedule.deadline = Some(wait.deadline(now, patience));
@@ -278,69 +276,33 @@ impl<'e> EntryNode<'e> {
     fn run_local_batch(&mut self, remote: &mut RemoteBatch, indexes: &[usize], now: Instant) {
         let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
         let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
-        let range = first.request.start..last.request.end;
-        let (request_options, first_target) = (first.request_options, first.target);
-        let worker = &mut *self.worker;
-        let mut served = ForwardedGroupState {
-            ends: std::mem::take(&mut worker.ends),
+        let (node, own, worker) = (self.node, &mut *self.session, &mut *self.worker);
+        let request_options = remote.options_of_attempt(first, now);
+        let group = RequestGroup {
+            request_options,
+            count: indexes.len() as u16,
             first: WriteId { origin: worker.links.origin(), number: first.number },
-            is_unit: request_options.is_unit,
-            is_retry: first.may_have_run,
-            reads_replica: false,
-            reader: ReadingClient {
-                id: self.session.client.id,
-                patience: request_options.patience,
-                waited_ms: remote.load_waited_ms(now),
-            },
-            age_ms: remote.age_ms(now),
-            full_at: usize::MAX,
+            requests: remote.requests.get(first.request.start..last.request.end).unwrap_or_default(),
         };
-        // Use a separate session, because the client's own may already have another database or an open transaction.
-        let mut session = Session::new(self.session.client.clone(), Caller::Node);
-        // Pass on the user, for the ACL checks of commands that scripts call. The requests themselves are already
-        // checked.
-        session.login.user.clone_from(&self.session.login.user);
-        session.adopt_request_options(&request_options, worker.links.origin());
-        session.remote.preface = remote.preface(Target::Here).map(Arc::new);
-        session.modes.reads_replicas = self.session.modes.reads_replicas;
-        session.pushes.tracking = self.session.pushes.tracking.take();
-        let watch = self.session.watch.take_if(|_| request_options.is_watched);
-        let is_unwatched = request_options.is_watched && watch.is_none();
-        // If the client's WATCH was held by another node, this node may have missed changes of the watched keys. So use
-        // a watch that aborts EXEC. That does not affect the retry of a transaction that has already run: it gets its
-        // stored reply.
-        session.watch = if is_unwatched { Some(Watch::broken()) } else { watch };
-        session.update_is_plain();
-        let mut parser = RequestParser::new(RequestLimits::for_accepted_requests());
-        let mut replies = std::mem::take(&mut remote.replies);
-        let mut from = replies.len();
-        let requests = remote.requests.get(range).unwrap_or_default();
-        worker.runner.tools.scratch.unacked.clear();
-        worker.runner.tools.scratch.written.clear();
-        let mode = BatchMode::Serve(&mut served);
-        let input = Input { parser: &mut parser, buf: requests, from: &mut 0 };
-        let end = worker.runner.run(self.node, &mut session, input, &mut replies, mode);
-        self.session.pushes.tracking = session.pushes.tracking.take();
-        if request_options.is_unit && first_target == Target::Here {
-            // The transaction's keyless commands may have changed connection modes. Copy these to the client's session.
-            (self.session.modes.no_touch, self.session.modes.reads_replicas) =
-                (session.modes.no_touch, session.modes.reads_replicas);
-            self.session.modes.closes |= session.modes.closes;
-        }
-        if request_options.is_watched && !is_unwatched {
-            // Give the WATCH back to the client's session. It is still set if the transaction has not run yet.
-            self.session.watch = session.watch.take();
-        } else if matches!(remote.kind, Kind::Plain(PlainBatchState { begins_watch: true, .. }))
-            && remote.items.len() == 1
-            && let Some(watch) = session.watch.take()
-        {
-            adopt_local_watch(self.session, watch);
+        let (preface, mut from) = (remote.preface(Target::Here).map(Arc::new), remote.replies.len());
+        let out = (&mut remote.replies, usize::MAX);
+        let end = if request_options.is_unit && first.target == Target::Here {
+            // These commands of a transaction concern the connection itself. The watch has been checked before.
+            forget_watch(own, &mut node.keyspace());
+            own.lend(|own| worker.run_group(node, (own, &mut None), &group, out))
+        } else {
+            let mut session = Session::for_request(own.client.clone(), &request_options);
+            session.remote.preface = preface;
+            worker.run_group(node, (&mut session, &mut own.watch), &group, out)
+        };
+        if matches!((&remote.kind, &worker.ends[..]), (Kind::Watch { is_first: true }, [(Status::Done, _)])) {
+            own.remote.watched = Slots::None;
         }
         if let BatchEnd::Blocked(mut blocked) = end {
             blocked.is_silent = remote.items[indexes[0]].is_silent;
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
             self.blocked_locally = Some(blocked);
-            served.ends.push((Status::Done, replies.len()));
+            worker.ends.push((Status::Done, remote.replies.len()));
         }
         remote.written.append(&mut worker.runner.tools.scratch.written);
         for mut write in worker.runner.tools.scratch.unacked.drain(..) {
@@ -348,14 +310,14 @@ impl<'e> EntryNode<'e> {
             write.nth = indexes.get(nth).copied();
             remote.unacked.push(write);
         }
-        for (index, (status, end)) in indexes.iter().zip(&served.ends) {
+        for (index, (status, end)) in indexes.iter().zip(&worker.ends) {
             match status {
                 Status::Done => remote.set_request_state(*index, State::Done { from, len: end - from }),
                 Status::Leased => {
                     remote.set_request_state(*index, State::Done { from, len: end - from });
                     remote.end_read_wait();
                 }
-                Status::Pending => remote.requeue_pending_request(*index, now),
+                Status::Pending | Status::Paused => remote.requeue_pending_request(*index, *status, now),
                 Status::Unknown => remote.set_request_state(*index, State::Failed(ForwardFailure::OutcomeUnknown)),
                 Status::TooFewReplicas => remote.set_lacks_replicas(*index, true),
                 Status::NotMine | Status::Moved => remote.set_lacks_replicas(*index, false),
@@ -365,9 +327,6 @@ impl<'e> EntryNode<'e> {
             }
             from = *end;
         }
-        remote.replies = replies;
-        served.ends.clear();
-        worker.ends = served.ends;
     }
 }
 
@@ -416,12 +375,13 @@ impl RemoteRequestCollector for RemoteBatch {
         let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
         let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
         let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
-        // If this node holds the client's WATCH, the transaction must be the last request of the batch. The transaction
-        // does not run at once, and still needs `session.watch` when it runs. So no later command may run before it.
-        let keeps_watch = matches!(place, ExecutionTarget::Unit(_)) && session.watch.is_some();
+        // A request that uses the client's watch is the last of its batch, so that no later one changes the watch.
+        let is_unit = matches!(place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
+        let is_watched = (is_watch || is_unit) && (session.watch.is_some() || session.remote.watched != Slots::None);
         let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
         let is_last = is_blocking
-            || keeps_watch
+            || is_watch
+            || is_watched
             || selects.is_some()
             || matches!(
                 place,
@@ -442,30 +402,29 @@ impl RemoteRequestCollector for RemoteBatch {
         }
         // Send the user only if the owner must check ACLs itself: for the commands of scripts, and the keys that SORT's
         // patterns name. A transaction may contain both.
-        let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE)
-            || matches!(place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
+        let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE) || is_unit;
         let user = if runs_more { session.user_id() } else { 0 };
         // Client-side caching: normally this node records which keys a client reads. In three cases the owner must
         // report them. Only the owner knows a script's keys. A blocking command reads at an unknown time. And with
         // NOLOOP, suppose the client pipelines `SET k` and `GET k`. This node records the GET before sending it. The
         // SET's invalidation then removes that record, but NOLOOP hides the invalidation from the client. So the client
         // would cache `k`, and get no invalidation for later changes.
-        let is_tracked = session.pushes.tracking.as_mut().is_some_and(|state| {
-            let is_tracked = state.records_reads() && (runs_more || is_blocking || state.tracker.options.noloop);
+        let carried = session.request_options();
+        let is_noloop = session.pushes.tracking.as_mut().is_some_and(|state| {
             state.caching = false;
-            is_tracked
+            state.tracker.options.noloop
         });
+        let is_tracked = carried.is_tracked && (runs_more || is_blocking || is_noloop);
+        let names_client = is_blocking || is_watch || is_watched || is_tracked || is_noloop;
+        session.remote.is_held |= names_client;
+        let client = if names_client { session.client.id } else { 0 };
         if is_tracked && runs_more {
             executor.node.hub.tracking.expect_remote_read_reports();
         }
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            request_options: RequestOptions {
-                user,
-                is_tracked,
-                ..request_options_for(session, is_blocking || is_watch || is_tracked)
-            },
+            request_options: RequestOptions { user, client, is_tracked, is_watched, is_unit, ..carried },
             is_write: flags.contains(Flags::WRITE),
             is_blocking,
             is_silent: take_reply_suppression(session),
@@ -481,11 +440,7 @@ impl RemoteRequestCollector for RemoteBatch {
         match place {
             ExecutionTarget::Here => {}
             ExecutionTarget::Owner(slot) => {
-                let mut new_request = NewRequest { slot, ..new_request };
-                // Tell the owner if this WATCH adds to an earlier one. If the owner does not have the earlier WATCH, it
-                // may have missed changes, and EXEC must abort.
-                new_request.request_options.is_watched =
-                    is_watch && (session.watch.is_some() || session.remote.watched != Slots::None);
+                let new_request = NewRequest { slot, ..new_request };
                 let new_request =
                     if reads_replica { target_replica_if_possible(executor, new_request, self) } else { new_request };
                 if is_blocking {
@@ -494,9 +449,7 @@ impl RemoteRequestCollector for RemoteBatch {
                 }
                 executor.scratch.refused.insert(slot);
                 if is_watch {
-                    if let Kind::Plain(plain) = &mut self.kind {
-                        plain.begins_watch = session.remote.watched == Slots::None;
-                    }
+                    self.kind = Kind::Watch { is_first: session.remote.watched == Slots::None };
                     session.remote.watched.add(slot);
                 }
                 match raw {
@@ -511,10 +464,10 @@ impl RemoteRequestCollector for RemoteBatch {
             }
             ExecutionTarget::Unit(slot) => {
                 if is_last {
-                    self.kind = Kind::Transaction(Transaction { units: None, selects, keeps_watch });
+                    self.kind = Kind::Transaction(Transaction { units: None, selects });
                 }
                 push_single_slot_transaction(executor, session, NewRequest { slot, ..new_request }, self);
-                if keeps_watch { discard_queue(session) } else { end(session, executor.ks) }
+                discard_queue(session);
             }
             ExecutionTarget::Units => push_cross_slot_transaction(executor, session, new_request, self),
             ExecutionTarget::FirstReady => {
@@ -623,18 +576,7 @@ fn push_single_slot_transaction(
 ) {
     let Some(queued) = session.transaction.take() else { return };
     executor.scratch.refused.insert(new_request.slot);
-    let request_options = RequestOptions {
-        is_unit: true,
-        is_watched: session.watch.is_some() || session.remote.watched != Slots::None,
-        client: if session.remote.watched == Slots::None {
-            new_request.request_options.client
-        } else {
-            session.client.id
-        },
-        ..new_request.request_options
-    };
-    let new_request =
-        NewRequest { request_options, is_write: queued.has_command_with_any_flag(Flags::WRITE), ..new_request };
+    let new_request = NewRequest { is_write: queued.has_command_with_any_flag(Flags::WRITE), ..new_request };
     remote.push(new_request, None, |requests| {
         write_request([&b"MULTI"[..]].into_iter(), requests);
         queued.specs().for_each(|(spec, args)| encode_queued_command(session, spec, &args, requests));
@@ -650,22 +592,15 @@ fn push_cross_slot_transaction(
     remote: &mut RemoteBatch,
 ) {
     let Some(queued) = session.transaction.take() else { return };
-    let watched = match session.watched_slots(&executor.node.store) {
-        Slots::One(slot) if session.remote.watched == Slots::None => Some((slot, 0)),
-        Slots::One(slot) => Some((slot, session.client.id)),
-        Slots::None | Slots::Many => None,
-    };
+    let watched = if let Slots::One(slot) = session.watched_slots(&executor.node.store) { Some(slot) } else { None };
     let mut units = CrossSlotTransaction::new(new_request, watched);
     units.group_commands_by_slot(executor.ks.database(), queued.specs(), |spec, args, requests| {
         encode_queued_command(session, spec, args, requests)
     });
     units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
     units.start_stage(remote);
-    // If the WATCH is held on this node, keep it: the request for the watched slot has yet to check it.
-    let keeps_watch = session.watch.is_some();
-    remote.kind =
-        Kind::Transaction(Transaction { units: Some(Box::new(units)), selects: queued.selected_db(), keeps_watch });
-    if keeps_watch { discard_queue(session) } else { end(session, executor.ks) }
+    remote.kind = Kind::Transaction(Transaction { units: Some(Box::new(units)), selects: queued.selected_db() });
+    discard_queue(session);
 }
 
 /// Encodes a queued command for the node that runs its transaction.
@@ -676,24 +611,6 @@ fn encode_queued_command(session: &Session, spec: &CommandSpec, args: &Args<'_>,
         return write_request([args.get(0), args.get(1), written.as_bytes()].into_iter(), requests);
     }
     write_request(args.from(0), requests);
-}
-
-/// Returns the connection state (database, protocol, modes) that is sent with the session's remote requests. If that
-/// includes the client's id, also records that other nodes hold state for the client.
-fn request_options_for(session: &mut Session, needs_client: bool) -> RequestOptions {
-    let mut request_options = RequestOptions {
-        db: session.db as u8,
-        is_resp3: session.resp == RespVersion::V3,
-        no_touch: session.modes.no_touch,
-        ..RequestOptions::default()
-    };
-    // With CLIENT TRACKING NOLOOP, send the client's id, so that its own writes cause no invalidations for it.
-    request_options.is_noloop = session.pushes.tracking.as_ref().is_some_and(|state| state.tracker.options.noloop);
-    if needs_client || request_options.is_noloop {
-        request_options.client = session.client.id;
-        session.remote.is_held = true;
-    }
-    request_options
 }
 
 /// Splits a multi-key command into one request per slot, each with that slot's keys.
@@ -726,8 +643,8 @@ fn push_split_command(
     });
 }
 
-/// Adds a copy of the request for this node, and for each peer that owns slots. Pub/sub and scripting commands go to
-/// all live peers.
+/// Adds a copy of the request for this node, and for each peer that owns slots. Commands on channels, scripts and
+/// clients go to all live peers.
 fn push_for_all_nodes(
     routing: &Routing,
     args: &Args<'_>,
@@ -737,9 +654,10 @@ fn push_for_all_nodes(
 ) {
     let (owners, peers) = (slot_owning_peers(routing), routing.peers());
     let live = (0..).map(PeerIndex).zip(&*peers).filter(|(_, peer)| !peer.is_dead).map(|(at, _)| at);
-    // Include nodes without slots: they may have subscribers, and need all scripts before they get a slot. Ignore their
+    // Include nodes without slots: they may have clients, and need all scripts before they get a slot. Ignore their
     // replies to scripting commands: such a node may not have received the cluster's scripts (the catalog) yet.
-    let others = live.filter(|at| matches!(group, Group::PubSub | Group::Scripting) && !owners.contains(at));
+    let others =
+        live.filter(|at| matches!(group, Group::PubSub | Group::Scripting | Group::Connection) && !owners.contains(at));
     let targets = std::iter::once((Target::Here, new_request.is_silent))
         .chain(owners.iter().map(|at| (Target::Node(*at), false)))
         .chain(others.map(|at| (Target::Node(at), group == Group::Scripting)));
@@ -803,13 +721,4 @@ fn slot_owning_peers(routing: &Routing) -> Vec<PeerIndex> {
         }
     }
     owners
-}
-
-/// Moves a WATCH from the temporary session of `run_local_batch` into the client's session. This is needed if a WATCH
-/// waited for its slot's owner and then ran on this node. Otherwise EXEC would find no WATCH, and abort.
-fn adopt_local_watch(session: &mut Session, watch: Watch) {
-    // Adopt the WATCH only if no later command of the batch has ended it, and the client has no local one.
-    if session.remote.watched != Slots::None && session.watch.is_none() {
-        (session.watch, session.remote.watched) = (Some(watch), Slots::None);
-    }
 }

@@ -12,34 +12,29 @@ use std::{
 
 use hashbrown::HashMap;
 use rondache_clients::{
-    client::Client,
+    client::{Client, Clients},
     hub::late::{DeferredFrameQueue, write_invalidation},
 };
-use rondache_commands::executor::{
-    batch::{BatchEnd, BatchMode, Input, REPLY_FLUSH_THRESHOLD_BYTES},
-    execute::{ForwardedGroupState, local_id_for_remote_client},
-};
+use rondache_commands::executor::batch::{BatchEnd, REPLY_FLUSH_THRESHOLD_BYTES};
 use rondache_memory::budget::InFlightCharge;
 use rondache_node::{
     Node,
-    session::{Session, Watch, caller::Caller, transaction::forget_watch},
+    session::{Session, Watch, caller::Caller, transaction::end_watch},
     state::blocked::BlockedHandle,
 };
 use rondache_peers::{
     bus::stream::{BusStream, DetachedStream},
     routing::PeerIndex,
 };
-use rondache_protocol::{
-    bus::{
-        forward::{
-            self, ChannelKind, ForwardFrame, Invalidation, Preface, Publish, ReplyEncoder, RequestGroup,
-            RequestOptions, Status, kind,
-        },
-        frame::{self, Frame},
+use rondache_protocol::bus::{
+    forward::{
+        self, ChannelKind, ForwardFrame, Invalidation, Preface, Publish, ReplyEncoder, RequestGroup, RequestOptions,
+        Status, kind,
     },
-    resp::request::{RequestLimits, RequestParser},
+    frame::{self, Frame},
 };
 use rondache_request::encode::FRAME_LEN_MAX;
+use rondache_store::waiters::Ticket;
 use rondache_system::clock;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWrite;
@@ -79,18 +74,16 @@ pub struct LinkServer {
     node: Arc<Node>,
     /// The shared session for requests that need no state of their client.
     session: Session,
-    /// The sessions of clients that have state at this node, by their ids at the entry node.
+    /// The keys that clients watch at this node, by the clients' ids.
     ///
     /// Bound: the entry node's clients that watch keys, which `maxclients` limits.
-    clients: HashMap<u64, Box<Session>>,
+    watches: HashMap<u64, Watch>,
     /// The handle of the current frame's request, if that request has blocked.
     blocked: Option<BlockedHandle>,
-    /// The blocked commands, by the client's id at the entry node. Each has a guard that ends its wait when dropped,
-    /// and the client's id on this node.
-    waiting: HashMap<u64, (DropGuard, u64)>,
+    /// The blocked commands, by the client's id. Each has a guard that ends its wait when dropped.
+    waiting: HashMap<u64, (DropGuard, Ticket)>,
     /// The queue for invalidations and delayed replies.
     pub late: Arc<DeferredFrameQueue>,
-    parser: RequestParser,
 }
 
 impl PeerConnection {
@@ -114,11 +107,8 @@ impl PeerConnection {
     pub(crate) async fn run(mut self) {
         let Err(error) = self.serve().await;
         self.serving.node.hub.tracking.remove_subscribed_node(&self.serving.late);
-        for (_, waiting) in std::mem::take(&mut self.serving.waiting) {
-            self.serving.cancel_blocked_client(Some(waiting));
-        }
-        for (_, session) in std::mem::take(&mut self.serving.clients) {
-            end_session(&self.serving.node, session);
+        for client in Vec::from_iter(self.serving.waiting.keys().chain(self.serving.watches.keys()).copied()) {
+            self.serving.release(client);
         }
         if error.kind() != io::ErrorKind::UnexpectedEof {
             tracing::debug!(%error, "a link from another node ended");
@@ -223,11 +213,10 @@ impl LinkServer {
         Self {
             node: node.clone(),
             session: Session::new(client, Caller::Link),
-            clients: HashMap::new(),
+            watches: HashMap::new(),
             blocked: None,
             waiting: HashMap::new(),
             late: Arc::default(),
-            parser: RequestParser::new(RequestLimits::for_accepted_requests()),
         }
     }
 
@@ -248,13 +237,7 @@ impl LinkServer {
                 Ok(())
             }
             kind::RELEASE => {
-                let client = forward::decode_release(frame.payload).map_err(io::Error::other)?;
-                let waiting = self.waiting.remove(&client);
-                self.cancel_blocked_client(waiting);
-                if let Some(session) = self.clients.remove(&client) {
-                    end_session(&self.node, session);
-                }
-                Ok(())
+                forward::decode_release(frame.payload).map(|id| self.release(id)).map_err(io::Error::other)
             }
             kind::PUBLISH => deliver_published_message(&self.node, frame.payload),
             kind::TRACK => {
@@ -271,11 +254,7 @@ impl LinkServer {
             }
             kind::UNBLOCK => {
                 let (client, with_error) = forward::decode_unblock(frame.payload).map_err(io::Error::other)?;
-                let id = match self.waiting.get(&client) {
-                    Some((_, id)) => *id,
-                    None => local_id_for_remote_client(self.session.client.id, client),
-                };
-                self.node.blocked.unblock(&self.node.stats, id, with_error);
+                self.node.blocked.unblock(&self.node.stats, client, with_error);
                 Ok(())
             }
             // Ignore unknown frames, which a newer peer may send.
@@ -332,13 +311,18 @@ impl LinkServer {
         Ok(())
     }
 
-    /// Cancels a client's blocked command, if it still waits, and removes the client's tracking state.
-    fn cancel_blocked_client(&self, waiting: Option<(DropGuard, u64)>) {
-        if let Some((_, id)) = waiting {
+    /// Ends a client's blocked command and its watch.
+    fn release(&mut self, client: u64) {
+        let waiting = self.waiting.remove(&client);
+        self.cancel_blocked_client(waiting);
+        self.watches.remove(&client).into_iter().for_each(|watch| end_watch(watch, &mut self.node.keyspace()));
+    }
+
+    fn cancel_blocked_client(&self, waiting: Option<(DropGuard, Ticket)>) {
+        if let Some((_, ticket)) = waiting {
             // Unblock immediately. Otherwise the link's next request could push an element, and the abandoned command
             // would pop it.
-            self.node.blocked.unblock(&self.node.stats, id, true);
-            self.node.hub.tracking.unregister_noloop_writer(id);
+            self.node.blocked.unblock_ticket(&self.node.stats, ticket, true);
         }
     }
 
@@ -348,10 +332,8 @@ impl LinkServer {
         // Register the wait so that it can be cancelled. A read that waits for a load has no client id, and ends soon
         // anyway.
         if request_options.client != 0 {
-            let before = self.waiting.insert(request_options.client, (ended.clone().drop_guard(), blocked.client_id()));
-            // Cancel the client's previous wait, unless both waits have the same client id on this node. Cancelling
-            // works by that id, so it would end the new wait. The id stays the same while the client watches keys.
-            self.cancel_blocked_client(before.filter(|(_, id)| *id != blocked.client_id()));
+            let before = self.waiting.insert(request_options.client, (ended.clone().drop_guard(), blocked.ticket));
+            self.cancel_blocked_client(before);
         }
         tokio::spawn(late::reply_when_unblocked(self.node.clone(), id, blocked, ended, self.late.clone()));
     }
@@ -369,82 +351,36 @@ impl LinkServer {
         if request_options.is_unit && out.len() >= full_at {
             return Ok(false);
         }
-        let link = self.session.client.id;
-        let user = match request_options.user {
-            0 => None,
-            id => match worker.runner.settings.users.by_id(id) {
-                Some(user) => Some(user.clone()),
-                // The user is so new that this node does not know it yet. The entry node tries again.
-                None => return Ok(false),
-            },
+        let (client, mut own, mut held) = (request_options.client, None, None);
+        let session = if client == 0 {
+            self.session.adopt_request_options(request_options);
+            self.session.login.user = None;
+            &mut self.session
+        } else {
+            held = self.watches.remove(&client);
+            let own =
+                own.insert(Session::for_request(Clients::of_other_node(client, &self.session.client), request_options));
+            own.remote.preface.clone_from(&self.session.remote.preface);
+            own
         };
-        let mut own = (request_options.client != 0).then(|| {
-            self.clients.remove(&request_options.client).unwrap_or_else(|| {
-                let of = &self.session.client;
-                let client = self.node.clients.create_unregistered(of.addr, of.local_addr, of.created_ms);
-                Box::new(Session::new(client, Caller::Node))
-            })
-        });
-        own.iter_mut().for_each(|own| own.remote.preface.clone_from(&self.session.remote.preface));
-        let session = own.as_deref_mut().unwrap_or(&mut self.session);
-        session.adopt_request_options(request_options, group.first.origin);
-        session.login.user = user;
-        // This node does not have the client's WATCH if the link broke or the slot has moved. Changes of the watched
-        // keys may have been missed, so make EXEC abort. That does not affect the retry of a transaction that has
-        // already run: it gets its stored reply.
-        let is_unwatched = request_options.is_watched && session.watch.is_none();
-        if is_unwatched {
-            session.watch = Some(Watch::broken());
-        } else if request_options.is_unit && !request_options.is_watched && session.watch.is_some() {
-            // The client has ended its WATCH earlier in this pipeline, but the entry node reports that
-            // (`kind::RELEASE`) only after it has the replies. Drop the watch now, or it could abort this transaction.
-            forget_watch(session, &mut self.node.keyspace());
-        }
-        let writer_id = session.client.id;
-        if request_options.is_noloop {
-            self.node.hub.tracking.register_noloop_writer(writer_id, (group.first.origin, request_options.client));
-        }
-        let mut served = ForwardedGroupState::new(std::mem::take(&mut worker.ends), group, link, full_at);
-        let mut from = 0;
         let unacked_before = worker.runner.tools.scratch.unacked.len();
-        self.parser.restart();
-        let mode = BatchMode::Serve(&mut served);
-        let input = Input { parser: &mut self.parser, buf: group.requests, from: &mut from };
-        let end = worker.runner.run(&self.node, session, input, out, mode);
-        let mut ends = served.ends;
-        let whole = match end {
-            BatchEnd::Drained => from == group.requests.len(),
-            BatchEnd::Flush | BatchEnd::Before(_) => true,
-            BatchEnd::Blocked(blocked) => {
-                self.blocked = Some(blocked);
-                true
-            }
-            BatchEnd::Close => false,
-        };
-        if request_options.is_noloop && self.blocked.is_none() {
-            self.node.hub.tracking.unregister_noloop_writer(writer_id);
-        }
-        // Discard a rejected transaction, whose commands are still queued.
-        session.transaction = None;
-        if is_unwatched && request_options.is_unit {
-            session.watch = None;
-        }
-        session.update_is_plain();
-        if let Some(own) = own
-            && own.watch.is_some()
-        {
-            self.clients.insert(request_options.client, own);
+        let end = worker.run_group(&self.node, (session, &mut held), group, (out, full_at));
+        if let Some(watch) = held {
+            self.watches.insert(client, watch);
         }
         // Convert each unacknowledged write's request index from within this group to within the whole frame.
         for write in &mut worker.runner.tools.scratch.unacked[unacked_before..] {
             let nth = if group.request_options.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = Some(encoder.reply_count() + nth);
         }
-        let is_done = ends.len() == usize::from(group.count);
-        encoder.end_replies(out, &ends);
-        ends.clear();
-        worker.ends = ends;
-        if whole { Ok(is_done) } else { Err(io::Error::other("a peer's requests are malformed")) }
+        encoder.end_replies(out, &worker.ends);
+        match end {
+            BatchEnd::Close => return Err(io::Error::other("a peer's requests are malformed")),
+            BatchEnd::Blocked(blocked) => self.blocked = Some(blocked),
+            BatchEnd::Before(_) => return Ok(false),
+            BatchEnd::Drained | BatchEnd::Flush => {}
+        }
+        Ok(worker.ends.len() == usize::from(group.count))
     }
 }
 
@@ -465,12 +401,6 @@ fn reply_retry_later(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()>
     let begun = frame::begin(out, kind::REPLY, 0);
     ReplyEncoder::begin(out, id, count).finish(out, Status::Later);
     frame::finish(out, begun, FRAME_LEN_MAX).map_err(io::Error::other)
-}
-
-/// Removes a client's session from everything that it is registered for.
-fn end_session(node: &Node, mut session: Box<Session>) {
-    session.unregister(&node.hub);
-    forget_watch(&mut session, &mut node.keyspace());
 }
 
 /// Appends a reply frame with an error for each request, because the real replies do not fit into a frame.

@@ -170,8 +170,7 @@ pub fn handle_owner_frame(
         kind::INVALIDATE => {
             let tracking = &node.hub.tracking;
             match Invalidation::decode(frame.payload).map_err(io::Error::other)? {
-                Invalidation::Key(key) => tracking.invalidate_remote_change(None, key),
-                Invalidation::KeyBy(writer, key) => tracking.invalidate_remote_change(Some(writer), key),
+                Invalidation::Key(writer, key) => tracking.invalidate_remote_change(writer, key),
                 Invalidation::ReadBy(reader, key) => _ = tracking.record_read_if_local_client(reader, key),
                 Invalidation::All => tracking.invalidate_all_on_remote_change(),
                 // The peer reports changes only from now on, so invalidate the values that clients have cached before.

@@ -2,9 +2,21 @@
 
 use std::cell::RefCell;
 
-use rondache_commands::{executor::batch::Runner, handlers::long_replies::LongReplies};
-use rondache_node::Node;
-use rondache_protocol::bus::forward::Status;
+use rondache_commands::{
+    executor::{
+        batch::{BatchEnd, BatchMode, DelayReason, Input, Runner},
+        execute::ForwardedGroupState,
+    },
+    handlers::long_replies::LongReplies,
+};
+use rondache_node::{
+    Node,
+    session::{Session, Watch, transaction::end_watch},
+};
+use rondache_protocol::{
+    bus::forward::{RequestGroup, Status},
+    resp::request::{RequestLimits, RequestParser},
+};
 
 use super::links::Links;
 
@@ -18,7 +30,7 @@ pub struct Worker {
     pub(crate) runner: Runner,
     /// Connections to other nodes.
     pub links: Links,
-    /// A reusable buffer for the status and end offset of each reply to another node's requests.
+    /// The status and end offset of each reply of the last [`Worker::run_group`].
     pub(crate) ends: Vec<(Status, usize)>,
     /// A buffer for the indexes of remote requests that run on this node.
     pub(crate) local_indexes: Vec<usize>,
@@ -42,6 +54,44 @@ impl Worker {
             ends: Vec::new(),
             local_indexes: Vec::new(),
         }
+    }
+
+    /// Runs remote requests, of another node or of this one, and appends their replies to `out` until it has `full_at`
+    /// bytes. `held` is the client's watch at this node. Returns `Close` if the requests are malformed.
+    #[inline]
+    pub(super) fn run_group(
+        &mut self,
+        node: &Node,
+        (session, held): (&mut Session, &mut Option<Watch>),
+        group: &RequestGroup<'_>,
+        (out, full_at): (&mut Vec<u8>, usize),
+    ) -> BatchEnd {
+        self.ends.clear();
+        if let id @ 1.. = group.request_options.user {
+            // The user may be so new that this node does not know it yet. The entry node then tries again.
+            let Some(user) = self.runner.settings.users.by_id(id) else { return BatchEnd::Flush };
+            session.login.user = Some(user.clone());
+        }
+        if group.request_options.is_watched {
+            // The watch is missing if its link broke or its slot has moved. Changes may have been missed then.
+            session.watch = Some(held.take().unwrap_or_else(Watch::broken));
+        }
+        let mut served = ForwardedGroupState::new(std::mem::take(&mut self.ends), group, full_at);
+        let (parser, mut from) = (&mut RequestParser::new(RequestLimits::for_accepted_requests()), 0);
+        let input = Input { parser, buf: group.requests, from: &mut from };
+        let end = self.runner.run(node, session, input, out, BatchMode::Serve(&mut served));
+        self.ends = served.ends;
+        // A rejected transaction is sent again as a whole, and needs its watch then.
+        session.transaction = None;
+        if let Some(replaced) = session.watch.take().and_then(|watch| held.replace(watch)) {
+            end_watch(replaced, &mut node.keyspace());
+        }
+        match end {
+            BatchEnd::Drained if from < group.requests.len() => return BatchEnd::Close,
+            BatchEnd::Before(DelayReason::Pause) => self.ends.push((Status::Paused, out.len())),
+            _ => {}
+        }
+        end
     }
 }
 

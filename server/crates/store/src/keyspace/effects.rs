@@ -254,8 +254,7 @@ impl<'s> Keyspace<'s> {
         self.effects.written.clear();
     }
 
-    /// Empties the list of written slots. `visit` gets each slot whose shard is locked, with the replicas that must
-    /// acknowledge the write: their streams, and the position of the write in each stream.
+    /// Empties the list of written slots. `visit` gets each slot whose shard is locked, with that shard.
     pub fn drain_written_slots(&mut self, mut visit: impl FnMut(&Shard, WrittenSlot)) {
         for written in std::mem::take(&mut self.effects.written) {
             let shard = usize::from(written.slot) % SHARDS;

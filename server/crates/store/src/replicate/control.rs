@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use rondache_protocol::bus::{
-    changes::ChangeList,
+    changes::{ChangeList, HISTORY_EPOCHS_MAX},
     identity::Identity,
     replicate::{
         PartialCopy, SlotCopyStart, SlotPosition, put_caught_up, put_changes, put_digest, put_drop_replica,
@@ -140,6 +140,7 @@ impl SlotControl<'_> {
     /// list as incomplete up to there. A node with older data then needs a full copy instead of a partial resync.
     fn note_unlisted_key_drop(&mut self) {
         let state = self.state();
+        state.set_dropped_at(state.at.seq);
         state.at.seq += 1;
         state.changes_complete_after = state.at.seq;
     }
@@ -289,7 +290,8 @@ impl SlotControl<'_> {
             let lacking = rejoin.keys.iter().map(|&(db, position)| FillCursor { db: db.into(), position }).collect();
             Box::new(LinkExtras { lacking: Some(lacking), ..LinkExtras::default() })
         });
-        let fill = SlotCopyStart { slot, at: state.at, history: state.history(), rejoin };
+        let fill =
+            SlotCopyStart { slot, at: state.at, history: state.history(), dropped_at: state.dropped_at(), rejoin };
         let is_sent = link.append(now_ms, self.wakes, |buf| put_slot_copy_start(buf, &fill));
         if is_sent {
             link.start_position = link.last;
@@ -442,12 +444,17 @@ impl SlotControl<'_> {
 
     /// The number of replicas that could take the slot over and have acknowledged the write at `written`. With `None`,
     /// they must have acknowledged all of the slot's writes.
+    ///
+    /// A write that was lost has no replica. That is not checked for the epoch 0, and cannot be checked for an epoch
+    /// that the slot's history has forgotten.
     pub fn confirming_replica_count(&mut self, written: Option<SlotPosition>) -> usize {
-        if written.is_some_and(|at| !self.owns_and_contains_write(at)) {
+        if let Some(at) = written.filter(|at| at.epoch > 0 && !self.owns_and_contains_write(*at))
+            && self.state().history().0.get(HISTORY_EPOCHS_MAX - 1).is_none_or(|oldest| oldest.epoch <= at.epoch)
+        {
             return 0;
         }
         let state = self.state();
-        let (seq, slot_seq) = (written.map(|at| at.seq), state.at.seq);
+        let (seq, slot_seq) = (written.map(|at| at.seq.min(state.at.seq)), state.at.seq);
         if state.is_provisional {
             return 0;
         }

@@ -71,6 +71,7 @@ impl SlotControl<'_> {
         }
         state.replicas.clear();
         state.set_history(fill.at, &fill.history);
+        state.set_dropped_at(fill.dropped_at);
         (state.epoch_min, state.is_listed) = (state.epoch_min.min(fill.at.epoch), false);
         self.set_role(Role::Filling);
         self.forget_changes();

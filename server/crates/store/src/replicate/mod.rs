@@ -181,6 +181,8 @@ struct SlotHistory {
     history: EpochHistory,
     /// The slot's position when this node last handed it over.
     handed_off: SlotPosition,
+    /// The count of effects at which an owner last dropped the slot's keys. The epochs do not show that.
+    dropped_at: u64,
 }
 
 const CACHE_LINE_LEN: usize = 64;
@@ -226,14 +228,21 @@ impl SlotState {
         self.earlier.as_ref().map(|earlier| earlier.handed_off).unwrap_or_default()
     }
 
+    pub(crate) fn dropped_at(&self) -> u64 {
+        self.earlier.as_ref().map_or(0, |earlier| earlier.dropped_at)
+    }
+
+    pub(crate) fn set_dropped_at(&mut self, seq: u64) {
+        if seq != self.dropped_at() {
+            self.earlier.get_or_insert_default().dropped_at = seq;
+        }
+    }
+
     /// Whether the write at a position is part of the slot's present content.
     pub(crate) fn contains_write(&self, written: SlotPosition) -> bool {
         let is_in = |end: SlotPosition| end.epoch == written.epoch && end.seq >= written.seq;
-        // A write of an older epoch may be gone although the history includes it: keys may have been dropped since.
-        // `note_unlisted_key_drop` raises `changes_complete_after` at such a drop, so only writes after that sequence
-        // number are known to be present.
         written.epoch == self.at.epoch
-            || written.seq > self.changes_complete_after && self.history().epoch_ends(self.at.seq).any(is_in)
+            || written.seq > self.dropped_at() && self.history().epoch_ends(self.at.seq).any(is_in)
     }
 }
 

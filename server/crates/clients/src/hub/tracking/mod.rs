@@ -64,7 +64,7 @@ impl TrackingState {
 /// Which client and which node have changed a key.
 #[derive(Clone, Copy, Debug)]
 struct ChangeSource {
-    /// The client of this node that has made the change. 0: none.
+    /// The client that has made the change. 0: none.
     origin: u64,
     /// Whether this node has made the change, and not another one that owns the key.
     is_local: bool,
@@ -85,8 +85,6 @@ pub struct Tracking {
     expects_read_reports: AtomicBool,
     /// Other nodes with tracking clients.
     subscribed_nodes: SubscribedNodeLinks,
-    /// Clients of other nodes that want no invalidations for their own writes.
-    writers: ClientIdMap,
     /// Notified whenever a client enables tracking. This node must then subscribe to the other nodes' invalidations.
     tracking_started: Notify,
     live: Arc<HubContext>,
@@ -102,7 +100,6 @@ impl Tracking {
             has_stale_ids: AtomicBool::new(false),
             expects_read_reports: AtomicBool::new(false),
             subscribed_nodes: SubscribedNodeLinks::default(),
-            writers: ClientIdMap::default(),
             tracking_started: Notify::new(),
             live,
         }
@@ -160,20 +157,19 @@ impl Tracking {
 
     /// Records a read if `reader` is a client of this node. Otherwise reports it to all nodes with tracking clients, so
     /// that the client's entry node records it. The key's shard must be locked.
-    pub fn record_or_forward_read(&self, reader: GlobalClientId, key: &[u8]) {
+    pub fn record_or_forward_read(&self, reader: u64, key: &[u8]) {
         if !self.record_read_if_local_client(reader, key) {
             self.subscribed_nodes.send(Invalidation::ReadBy(reader, key));
         }
     }
 
-    /// Records the read of `key` if `reader` is a tracking client of this node. Returns whether `reader` belongs to
-    /// this node, tracking or not.
-    pub fn record_read_if_local_client(&self, reader: GlobalClientId, key: &[u8]) -> bool {
-        let id = self.writers.local_client_id(reader);
-        if self.trackers.contains_key(&id) {
-            self.record_reads(id, std::iter::once(key));
+    /// Records the read of `key` if `reader` is a tracking client of this node, and returns whether it is.
+    pub fn record_read_if_local_client(&self, reader: u64, key: &[u8]) -> bool {
+        let is_local = self.trackers.contains_key(&reader);
+        if is_local {
+            self.record_reads(reader, std::iter::once(key));
         }
-        id != 0
+        is_local
     }
 
     /// Records that other nodes may report which keys this node's clients have read. A broken link can lose such
@@ -185,18 +181,12 @@ impl Tracking {
     /// Sends invalidations for `key` to this node's clients and to other nodes. `origin` is the id of the client that
     /// changed the key, or 0 if no client did. The key's shard must be locked.
     pub(super) fn invalidate(&self, origin: u64, key: &[u8]) {
-        if !self.subscribed_nodes.is_empty() {
-            self.subscribed_nodes.send(match self.writers.remote_client_for(origin) {
-                Some(writer) => Invalidation::KeyBy(writer, key),
-                None => Invalidation::Key(key),
-            });
-        }
+        self.subscribed_nodes.send(Invalidation::Key(origin, key));
         self.invalidate_local_clients(ChangeSource { origin, is_local: true }, key);
     }
 
     /// Sends invalidations to this node's clients for a key that was changed at another node.
-    pub fn invalidate_remote_change(&self, writer: Option<GlobalClientId>, key: &[u8]) {
-        let origin = writer.map_or(0, |writer| self.writers.local_client_id(writer));
+    pub fn invalidate_remote_change(&self, origin: u64, key: &[u8]) {
         self.invalidate_local_clients(ChangeSource { origin, is_local: false }, key);
     }
 
@@ -258,23 +248,6 @@ impl Tracking {
         {
             self.invalidate_all_on_remote_change();
         }
-    }
-
-    /// Attributes changes under the local client id `id` to `writer`, a NOLOOP client of another node, until
-    /// `unregister_noloop_writer` is called.
-    pub fn register_noloop_writer(&self, id: u64, writer: GlobalClientId) {
-        self.writers.add(id, writer);
-    }
-
-    /// Undoes `register_noloop_writer` when the request is complete.
-    pub fn unregister_noloop_writer(&self, id: u64) {
-        self.writers.remove(id);
-    }
-
-    /// Registers the id by which other nodes know one of this node's workers, so that its clients are recognised as
-    /// local.
-    pub fn register_worker_origin(&self, origin: u64) {
-        self.writers.register_worker_origin(origin);
     }
 
     /// Starts sending an invalidation to another node for every changed key.
@@ -392,56 +365,5 @@ impl SubscribedNodeLinks {
         if !self.is_empty() {
             self.links.read().iter().for_each(|link| link.push_invalidation(stale));
         }
-    }
-}
-
-// NOLOOP across nodes: recognises a client's own writes when they run at a node other than its entry node.
-
-/// Identifies a client across the cluster: the cluster-wide id of its worker thread (origin id), and its client id.
-pub type GlobalClientId = (u64, u64);
-
-/// In a `GlobalClientId`, stands for any worker of this node. It is never sent to another node.
-pub const LOCAL_ORIGIN_ID: u64 = 0;
-
-/// Translates between cluster-wide client ids and this node's own client ids.
-///
-/// Bound: one entry for each running or blocked request of another node's NOLOOP client, and one id per worker.
-#[derive(Debug, Default)]
-struct ClientIdMap {
-    len: AtomicUsize,
-    /// Clients of other nodes, by the local client id under which their writes run.
-    remote_by_local_id: DashMap<u64, GlobalClientId>,
-    /// The ids by which other nodes know this node's workers.
-    origins: RwLock<Vec<u64>>,
-}
-
-impl ClientIdMap {
-    fn add(&self, id: u64, writer: GlobalClientId) {
-        if self.remote_by_local_id.insert(id, writer).is_none() {
-            self.len.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    fn remove(&self, id: u64) {
-        if self.len.load(Ordering::Relaxed) > 0 && self.remote_by_local_id.remove(&id).is_some() {
-            self.len.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns the NOLOOP client of another node whose writes run here under the local client id `id`, if any.
-    fn remote_client_for(&self, id: u64) -> Option<GlobalClientId> {
-        if self.len.load(Ordering::Relaxed) == 0 {
-            return None;
-        }
-        self.remote_by_local_id.get(&id).map(|entry| *entry.value())
-    }
-
-    fn register_worker_origin(&self, origin: u64) {
-        self.origins.write().push(origin);
-    }
-
-    /// Converts a cluster-wide client id to this node's client id. Returns 0 for a client of another node.
-    fn local_client_id(&self, (origin, client): GlobalClientId) -> u64 {
-        if origin == LOCAL_ORIGIN_ID || self.origins.read().contains(&origin) { client } else { 0 }
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! The entry node remembers the replication positions of the slots that the connection has written to. It asks their
 //! owners repeatedly, until enough replicas have reached all positions or the timeout is over. An owner counts only
-//! replicas that could take the slot over. If an owner died before its replicas had a write, that write is lost and
-//! never counted.
+//! replicas that could take the slot over. If an owner died before its replicas had a write, that write is lost. WAIT
+//! then returns 0 until the connection writes again.
 
 use rondache_node::{
     Node,

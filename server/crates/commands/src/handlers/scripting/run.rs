@@ -299,7 +299,7 @@ impl CalledScript<'_> {
         if self.flags.contains(ScriptFlags::NO_SHEBANG) {
             return Ok(());
         }
-        if self.flags.contains(ScriptFlags::NO_CLUSTER) && ctx.is_clustered() {
+        if self.flags.contains(ScriptFlags::NO_CLUSTER) && !ctx.node.cluster.routing.is_alone() {
             return Err(CommandError::err("Can not run script on cluster, 'no-cluster' flag is set."));
         }
         let writes = !self.flags.contains(ScriptFlags::NO_WRITES);
@@ -332,7 +332,9 @@ fn run_script(
     let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
     let mut declared: Vec<usize> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
     declared.sort_unstable();
-    let is_clustered = ctx.is_clustered();
+    // A transaction that began before the last other member left has locked only the declared keys.
+    let is_clustered =
+        !ctx.node.cluster.routing.is_alone() || ctx.waiting.is_in_transaction_or_script() && !ctx.ks.holds_all();
     if !is_clustered && callee.reach.get() != KeyUsage::Declared {
         lock_all_shards(ctx)?;
     }

@@ -105,7 +105,7 @@ fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let index = |at: usize, refusal: &'static str| {
         number::parse_i64(args.get(at)).and_then(|index| i32::try_from(index).ok()).ok_or(CommandError::coded(refusal))
     };
-    if ctx.session.caller.is_redirected() || ctx.node.cluster.routing.is_clustered() {
+    if ctx.session.caller.is_redirected() || !ctx.node.cluster.routing.is_alone() {
         return Err(CommandError::err("SWAPDB is not allowed in cluster mode"));
     }
     index(1, "ERR invalid first DB index")?;

@@ -44,9 +44,13 @@ fn reject_on_main_port(ctx: &Ctx<'_, '_>) -> CommandResult {
     Err(CommandError::err(format_args!("This instance has cluster support disabled{}", advice.unwrap_or_default())))
 }
 
-/// `RONDACHE ADVISE | FORGET | LEAVE | SLOTS | STATUS | STOP | WEIGHT | HELP`
+/// `RONDACHE ADMIT | ADVISE | FORGET | LEAVE | SLOTS | STATUS | STOP | WEIGHT | HELP`
 fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match resolve_subcommand(ctx.spec, args)?.name {
+        "admit" => {
+            ctx.node.cluster.problems.obstacles.admit();
+            ctx.reply.ok();
+        }
         "advise" => return describe::advise(ctx),
         "forget" => return forget(ctx, args),
         "leave" => return leave(ctx),
@@ -66,6 +70,7 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx,
             args,
             &[
+                ("ADMIT", "Let a second node join, although some commands of the clients will fail then."),
                 ("ADVISE", "Show what other sizes would bring, and the families of keys, as JSON."),
                 ("FORGET [FORCE] <member> [<member> ...]", "Stop waiting for dead members that will not come back."),
                 ("LEAVE", "Give this node's slots to others, then end it."),

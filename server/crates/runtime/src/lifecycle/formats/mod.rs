@@ -186,7 +186,10 @@ fn add_replication_examples(lines: &mut ExamplesByFormat) {
     add_hex_example(lines, "record wrote", |out| stream::put_write_reply(out, 6, 7, &write));
     let rejoin = Some(PartialCopy { from: at, keys: vec![(3, 4)], row: b"r" });
     add_hex_example(lines, "record fill", |out| {
-        stream::put_slot_copy_start(out, &SlotCopyStart { slot: 5, at, history: EpochHistory(vec![at]), rejoin })
+        stream::put_slot_copy_start(
+            out,
+            &SlotCopyStart { slot: 5, at, history: EpochHistory(vec![at]), dropped_at: 1, rejoin },
+        )
     });
     add_hex_example(lines, "record fill end", |out| stream::put_slot_copy_end(out, 3, at));
     add_hex_example(lines, "record lead", |out| stream::put_epoch_start(out, 3, 4, at));
@@ -216,7 +219,7 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
     add_hex_example(lines, "forward requests", |out| {
         let mut encoder = ForwardEncoder::begin(out, 1, 2);
         for number in 0..9 {
-            let [is_resp3, no_touch, is_retry, is_unit, is_watched, reads_replica, is_noloop, is_tracked] =
+            let [is_resp3, no_touch, is_retry, is_unit, is_watched, reads_replica, is_tracked] =
                 std::array::from_fn(|flag| flag as u64 == number);
             let (db, age_ms, client, reader, patience, user) = (3, 4, number % 2, 5, LoadWaitMode::Retries, number % 3);
             let request_options = RequestOptions {
@@ -227,7 +230,6 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
                 is_unit,
                 is_watched,
                 reads_replica,
-                is_noloop,
                 is_tracked,
                 age_ms,
                 client,
@@ -240,17 +242,19 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
         encoder.finish(out);
     });
     add_hex_example(lines, "forward replies", |out| {
-        use Status::{Done, Later, Leased, Lost, Moved, NotMine, Pending, TooFewReplicas, Unconfirmed, Unknown};
-        let mut encoder = ReplyEncoder::begin(out, 1, 10);
+        use Status::{
+            Done, Later, Leased, Lost, Moved, NotMine, Paused, Pending, TooFewReplicas, Unconfirmed, Unknown,
+        };
+        let mut encoder = ReplyEncoder::begin(out, 1, 11);
         out.push(b'r');
-        for status in [Done, NotMine, Unknown, Moved, Later, Unconfirmed, TooFewReplicas, Lost, Pending] {
+        for status in [Done, NotMine, Unknown, Moved, Later, Unconfirmed, TooFewReplicas, Lost, Pending, Paused] {
             encoder.end_reply(out, status);
         }
         encoder.finish(out, Leased);
     });
     add_hex_example(lines, "forward invalidations", |out| {
-        use Invalidation::{All, Begun, Key, KeyBy, ReadBy};
-        [Begun, All, Key(b"k"), KeyBy((1, 2), b"k"), ReadBy((1, 2), b"k")].iter().for_each(|it| it.encode(out));
+        use Invalidation::{All, Begun, Key, ReadBy};
+        [Begun, All, Key(1, b"k"), ReadBy(2, b"k")].iter().for_each(|it| it.encode(out));
     });
     for kind in [ChannelKind::Plain, ChannelKind::Shard, ChannelKind::Event] {
         add_hex_example(lines, &format!("forward {kind:?}"), |out| {

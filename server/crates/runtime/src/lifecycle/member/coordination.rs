@@ -427,7 +427,9 @@ impl Coordination {
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
         let handoffs_max = (HANDOFFS_PER_TICK_WHEN_IDLE / (1 + commands_per_s / COMMANDS_PER_S_HALVING_HANDOFFS))
             .max(HANDOFFS_PER_TICK_WHEN_BUSY);
-        self.coordinator.set_handoffs_max(handoffs_max);
+        // A node that has joined during CLIENT PAUSE does not know of it, and would accept writes.
+        let is_paused = self.node.pause.delays_writes(clock::unix_ms());
+        self.coordinator.set_handoffs_max(if is_paused { 0 } else { handoffs_max });
         let awaited = self.node.cluster.awaited.slots();
         self.with_coordinator(|coordinator, io| coordinator.prioritize_replication(io, &awaited));
         self.with_coordinator(|coordinator, io| coordinator.tick(io));
@@ -441,6 +443,7 @@ impl Coordination {
         if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
             self.replication.send_heartbeats(clock::unix_ms());
             self.announce_lagging_members();
+            self.notice_last_member();
             #[cfg(feature = "testing")]
             if self.node.settings.load().cluster.versions.1 > rondache_protocol::bus::hello::VERSIONS.1 {
                 self.send(None, Control::Next);
@@ -482,6 +485,21 @@ impl Coordination {
         self.tick_restart();
         self.begin_departure();
         self.tick_departure();
+    }
+
+    /// Lets this node run every command again, once all other members have left.
+    fn notice_last_member(&self) {
+        let (cluster, routing) = (&self.node.cluster, &self.node.cluster.routing);
+        let have_left = || self.view.quorum_population() == 1 && !routing.peers().is_empty();
+        if !routing.is_alone()
+            && have_left()
+            && !self.has_work()
+            && (0..self.coordinator.table().slots()).all(|slot| routing.is_mine(slot))
+        {
+            tracing::info!("all other members have left, so this node runs every command again");
+            cluster.problems.obstacles.on_last_member();
+            routing.set_alone(true);
+        }
     }
 
     /// With `write-acks` no write is acknowledged while a dropped replica can still take over, so none counts as lagging.
@@ -573,8 +591,8 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
     // Wakes requests that wait for an owner's return or death.
     routing.notify_routes_changed();
     if view.live().count() > 1 {
-        if !routing.is_clustered() {
-            node.cluster.problems.obstacles.report_all_as_problems();
+        if routing.is_alone() {
+            node.cluster.problems.obstacles.on_second_member();
         }
         routing.set_clustered(true);
         node.cluster.guard.arm(node.settings.load().cluster.suspicion_ms / 2, clock::boot_ms());

@@ -145,6 +145,7 @@ pub(super) fn switch_to_winning_cluster(
         facts: winner.facts,
         dir_id: None,
         members: members.collect(),
+        obstacles: Vec::new(),
     };
     // Without a `.cluster` file there is nothing to replace: the node will find the other cluster by its seeds.
     if !path.exists() {

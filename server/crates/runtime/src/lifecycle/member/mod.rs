@@ -143,6 +143,7 @@ pub(crate) fn start(
     let saved = file.as_ref().and_then(|file| file.before.clone());
     let dir_id = file.as_ref().map(|_| saved.as_ref().and_then(|saved| saved.dir_id).unwrap_or(fastrand::u64(..)));
     let me = member_info(node, dir_id);
+    saved.iter().for_each(|it| node.cluster.problems.obstacles.restore(&it.obstacles, it.facts.whole_databases));
     let (catalog, whole_databases) = (node.cluster.catalog.clone(), settings.cluster.whole_databases);
     let nodes_expected = Some(settings.cluster.nodes_expected).filter(|_| !is_new);
     catalog.add_missed_stop(&last_run_files.missed_stop);
@@ -166,8 +167,8 @@ pub(crate) fn start(
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
     if let Some(ClusterFile { path, before }) = file {
-        let name = settings.cluster.name.clone();
-        started.runtime.spawn(saved::keep_file_updated(started.net.clone(), me.clone(), name, path, before));
+        let (name, problems) = (settings.cluster.name.clone(), node.cluster.problems.clone());
+        started.runtime.spawn(saved::keep_file_updated(started.net.clone(), me.clone(), name, path, before, problems));
     }
     started.runtime.spawn(threads::run_freeze_guard_heartbeat(node.clone()));
     started.runtime.spawn(scripts::run(node.clone(), started.net.clone(), started.scripts));

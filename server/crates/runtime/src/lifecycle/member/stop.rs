@@ -111,6 +111,7 @@ impl Coordination {
         (self.stop.step, self.stop.sent) = (Some((next, now)), None);
         if next == Step::Draining {
             tracing::info!("all members are stopping, so this node serves no more");
+            self.node.cluster.routing.set_alone(false);
             self.stop.is_cut_off = self.view.is_cut_off();
             let ended = self.view.standings().filter(|(_, standing)| *standing == Standing::Ended);
             self.stop.ended =

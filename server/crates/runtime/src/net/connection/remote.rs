@@ -211,9 +211,7 @@ impl Connection {
             replies = replies.strip_suffix(UNBLOCKED_ERROR).unwrap_or(replies);
         }
         if let Kind::Transaction(transaction) = &remote.kind {
-            if transaction.keeps_watch {
-                forget_watch(&mut self.session, &mut self.node.keyspace());
-            }
+            forget_watch(&mut self.session, &mut self.node.keyspace());
             if let Some(db) = transaction.selects.filter(|_| remote.is_committed()) {
                 self.session.db = db;
                 self.session.client.facts().db = db;

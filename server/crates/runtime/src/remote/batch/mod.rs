@@ -28,7 +28,7 @@ use rondache_commands::executor::batch::retry_backoff;
 use rondache_node::state::unacked::UnackedWrite;
 use rondache_peers::routing::{PeerIndex, Route, Routing};
 use rondache_protocol::{
-    bus::forward::{LoadWaitMode, Preface, RequestOptions},
+    bus::forward::{LoadWaitMode, Preface, RequestOptions, Status},
     resp::writer::{ReplyWriter, RespVersion},
 };
 use rondache_request::failure::ForwardFailure;
@@ -134,6 +134,8 @@ pub(crate) enum Kind {
     Plain(PlainBatchState),
     /// A command that may block at its owner.
     Blocking(Blocking),
+    /// The command WATCH. `is_first`: the client has watched no keys at other nodes before.
+    Watch { is_first: bool },
     /// The command WAIT, which polls the owners.
     Wait(WaitCommandState),
     /// A command that waits for keys of several slots.
@@ -142,7 +144,7 @@ pub(crate) enum Kind {
     Everywhere,
     /// A command on all keys, such as KEYS or FLUSHALL.
     AllSlots(Box<AllSlots>),
-    /// A transaction that spans slots, contains SELECT, or needs the client's local WATCH until it has run.
+    /// A transaction that spans slots, contains SELECT, or has watched keys.
     Transaction(Transaction),
 }
 
@@ -158,8 +160,6 @@ pub(crate) struct PlainBatchState {
     /// Set if reads of the batch may wait for other clients to load their keys. Any input from the client ends that
     /// wait.
     pub(crate) reads: Option<WaitingReads>,
-    /// Whether the batch has a WATCH that starts a new watch: the client watched no keys at other nodes before.
-    pub(crate) begins_watch: bool,
 }
 
 /// The state of a batch's reads that may wait for other clients to load their keys.
@@ -265,12 +265,24 @@ impl RemoteBatch {
         if let Kind::Plain(plain) = &mut self.kind { plain.reads.as_mut() } else { None }
     }
 
-    /// Handles `Status::Pending`: the owner cannot complete the request yet. Sets the pause before it is sent again.
-    pub(crate) fn requeue_pending_request(&mut self, index: usize, now: Instant) {
+    /// Handles a request that its owner cannot complete yet. Sets the pause before it is sent again.
+    pub(crate) fn requeue_pending_request(&mut self, index: usize, status: Status, now: Instant) {
         self.set_request_state(index, State::Waiting);
         let is_read = self.items.get(index).is_some_and(|item| item.request_options.reader != 0);
         self.waiting_reads_mut().into_iter().for_each(|reads| reads.has_waited |= is_read);
-        self.schedule.pause = Some(retry_backoff(if is_read { self.load_waited_ms(now) } else { 0 }));
+        let waited_ms = if is_read { self.load_waited_ms(now) } else { 0 };
+        self.schedule.pause = Some(retry_backoff(if status == Status::Paused { self.age_ms(now) } else { waited_ms }));
+    }
+
+    /// The options with which a request is sent or run now.
+    #[inline]
+    pub(crate) fn options_of_attempt(&self, item: &RemoteRequest, now: Instant) -> RequestOptions {
+        let age_ms = match item.request_options.reader {
+            _ if item.may_have_run => self.age_ms(now),
+            0 => 0,
+            _ => self.load_waited_ms(now),
+        };
+        RequestOptions { is_retry: item.may_have_run, age_ms, ..item.request_options }
     }
 
     /// How long the reads have waited for other clients' loads (ms).

@@ -40,8 +40,6 @@ pub(crate) struct Transaction {
     pub(crate) units: Option<Box<CrossSlotTransaction>>,
     /// The database that the connection uses from now on, if the transaction is executed.
     pub(crate) selects: Option<usize>,
-    /// Whether the session keeps watching its keys until the transaction has run.
-    pub(crate) keeps_watch: bool,
 }
 
 impl RemoteBatch {
@@ -121,23 +119,14 @@ pub(crate) struct CrossSlotTransaction {
     units: Vec<SlotUnit>,
     commands: Vec<Command>,
     new_request: NewRequest,
-    /// The id by which the watched slot's owner knows the client's WATCH. `Some(0)`: the entry node holds the WATCH.
-    watch: Option<u64>,
 }
 
 impl CrossSlotTransaction {
-    /// An empty transaction, which begins in the database of `new_request`. `watched` is the watched slot, with the
-    /// client's id at its owner (0: the entry node watches).
-    pub(crate) fn new(new_request: NewRequest, watched: Option<(u16, u64)>) -> Self {
+    /// An empty transaction, which begins in the database of `new_request`. `watched` is the watched slot.
+    pub(crate) fn new(new_request: NewRequest, watched: Option<u16>) -> Self {
         let db = usize::from(new_request.request_options.db);
-        let unit =
-            |(slot, _)| SlotUnit { slot, stage: Stage::Watched, requests: Vec::new(), len: 0, db, is_write: false };
-        Self {
-            units: watched.map(unit).into_iter().collect(),
-            commands: Vec::new(),
-            new_request,
-            watch: watched.map(|(_, client)| client),
-        }
+        let unit = |slot| SlotUnit { slot, stage: Stage::Watched, requests: Vec::new(), len: 0, db, is_write: false };
+        Self { units: watched.map(unit).into_iter().collect(), commands: Vec::new(), new_request }
     }
 
     /// Groups the queued commands into units by slot. `write` encodes a command for its owner.
@@ -230,16 +219,10 @@ impl CrossSlotTransaction {
         if !(0..started).all(|index| remote.reply(index).is_ok_and(is_exec_success)) {
             return false;
         }
-        for (index, unit) in self.units.iter_mut().enumerate().skip(started).take_while(|(_, unit)| unit.stage == stage)
-        {
+        for unit in self.units.iter_mut().skip(started).take_while(|unit| unit.stage == stage) {
             let mut new_request = NewRequest { slot: unit.slot, is_write: unit.is_write, ..self.new_request };
             new_request.target = if unit.slot == NO_SLOT { Target::Here } else { Target::Owner };
-            new_request.request_options.is_unit = true;
-            if let Some(client) = self.watch.filter(|_| index == 0) {
-                new_request.request_options.is_watched = true;
-                new_request.request_options.client =
-                    if client == 0 { new_request.request_options.client } else { client };
-            }
+            new_request.request_options.is_watched = stage == Stage::Watched;
             remote.push(new_request, None, |requests| {
                 write_request([&b"MULTI"[..]].into_iter(), requests);
                 requests.append(&mut unit.requests);
@@ -256,7 +239,9 @@ impl CrossSlotTransaction {
         let replies: Vec<_> = (0..remote.items.len()).map(|index| remote.reply(index)).collect();
         match replies.first() {
             // A watched key has changed.
-            Some(Ok(null)) if self.watch.is_some() && is_success_reply(null) && !is_exec_success(null) => {
+            Some(Ok(null))
+                if self.units[0].stage == Stage::Watched && is_success_reply(null) && !is_exec_success(null) =>
+            {
                 return reply.null_array();
             }
             // Nothing was executed: EXEC itself returns the error.
@@ -353,7 +338,7 @@ mod tests {
             lacks_replicas: false,
             at: 0,
         };
-        let mut units = CrossSlotTransaction::new(new_request, watched.map(|key| (slot_of(key.as_bytes()), 7)));
+        let mut units = CrossSlotTransaction::new(new_request, watched.map(|key| slot_of(key.as_bytes())));
         let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
         let queued = lines.iter().map(|args| (spec(&args.as_args()), args.as_args()));
         units.group_commands_by_slot(Database::default(), queued, |_, args, requests| {

@@ -49,9 +49,9 @@ impl WaitCommandState {
 impl RemoteBatch {
     /// Called when all owners have replied to a WAIT. Returns when to ask them again. `None` if the WAIT is complete,
     /// or this is no WAIT. `is_alone`: there is no other node that could be a replica.
-    pub(crate) fn next_wait_poll(&mut self, now: Instant, is_alone: bool) -> Option<Instant> {
+    pub(crate) fn next_wait_poll(&mut self, now: Instant, replicas: i64, is_alone: bool) -> Option<Instant> {
         let Kind::Wait(mut wait) = self.kind else { return None };
-        wait.replicas_at_last_poll = self.gathers.first().map_or(0, |gather| gather.min_integer_reply(self, 0));
+        wait.replicas_at_last_poll = replicas;
         if wait.replicas_at_last_poll >= wait.wanted || is_alone || wait.has_timed_out(now) {
             self.kind = Kind::Wait(wait);
             self.end_wait(false);

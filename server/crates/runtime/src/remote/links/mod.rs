@@ -647,7 +647,7 @@ impl Links {
                 frames.len() - 1
             }
         };
-        let (frame, age_ms, waited_ms) = (&mut frames[at], remote.age_ms(now), remote.load_waited_ms(now));
+        let (frame, request_options) = (&mut frames[at], remote.options_of_attempt(&remote.items[index], now));
         let item = &mut remote.items[index];
         if item.number == 0 {
             item.number = frame.next;
@@ -659,10 +659,7 @@ impl Links {
                 holders.push(peer);
             }
         }
-        item.request_options.is_retry = item.may_have_run;
-        if item.may_have_run || item.request_options.reader != 0 {
-            item.request_options.age_ms = if item.may_have_run { age_ms } else { waited_ms };
-        }
+        item.request_options = request_options;
         item.state = State::Sent { peer, frame: frame.number };
         let link = &mut self.links[usize::from(peer.0)];
         link.silent_since.get_or_insert(now);
@@ -778,7 +775,7 @@ fn assign_replies(
                     remote.end_read_wait();
                 }
             }
-            Status::Pending => remote.requeue_pending_request(index, now),
+            Status::Pending | Status::Paused => remote.requeue_pending_request(index, status, now),
             Status::Unknown => remote.set_request_state(index, State::Failed(ForwardFailure::OutcomeUnknown)),
             Status::Unconfirmed => remote.set_request_state(index, State::Failed(ForwardFailure::Unconfirmed)),
             Status::Lost => {
