@@ -84,7 +84,7 @@ fn check_framework_under_shield(command: &mut Command, prefix: &str) {
 }
 
 /// Finds the interpreter `name`, and checks that it succeeds with the arguments `probe`. `None`: skip the test.
-fn find_working_interpreter(name: &str, probe: [&str; 2]) -> Option<Command> {
+pub(super) fn find_working_interpreter(name: &str, probe: [&str; 2]) -> Option<Command> {
     let path = programs::find(name)?;
     let works = Command::new(&path).args(probe).output().is_ok_and(|output| output.status.success());
     if works { Some(path) } else { programs::skip_for_missing(probe[1]) }.map(Command::new)

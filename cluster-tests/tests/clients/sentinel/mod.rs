@@ -1,6 +1,6 @@
 //! Clients that are configured for Sentinel.
 //!
-//! Each script takes the file with the certificate, and the sentinel ports. For each line of its input it works until it
+//! Each script for TLS takes the file with the certificate, and the sentinel ports. For each line of its input it works until it
 //! has succeeded once, and then prints the main port of its node.
 
 use std::{
@@ -18,7 +18,7 @@ use rondache_test_kit::{
     wire::{Wire, text_of},
 };
 
-use super::javascript::node_js_with;
+use super::{javascript::node_js_with, remember::find_working_interpreter};
 
 /// The offset from the client port to the sentinel port. It avoids the port ranges that the test kit assigns.
 const SENTINEL_PORT_OFFSET: u16 = 500;
@@ -29,7 +29,7 @@ fn start_sentinel_cluster(arguments: impl Fn(u16) -> String) -> Vec<NodeProcess>
     for port in [(); 3].map(|()| ports::find_free()) {
         let join = nodes.first().map(|first| format!("|--join={}", first.addr())).unwrap_or_default();
         let line = format!(
-            "--sentinel-port={}|--requirepass=hush|--cluster-secret=a secret of these nodes, long enough for them|{}{join}",
+            "--sentinel-port={}|--cluster-secret=a secret of these nodes, long enough for them|{}{join}",
             port + SENTINEL_PORT_OFFSET,
             arguments(port)
         );
@@ -54,7 +54,7 @@ fn master_port(node: &NodeProcess) -> u16 {
 
 #[test]
 fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
-    let mut nodes = start_sentinel_cluster(|_| "--user=shop on >word ~shop:* +get".to_owned());
+    let mut nodes = start_sentinel_cluster(|_| "--requirepass=hush|--user=shop on >word ~shop:* +get".to_owned());
     let old = master_port(&nodes[0]);
     assert!(nodes.iter().all(|node| master_port(node) == old));
     nodes.sort_by_key(|node| node.port() != old);
@@ -73,6 +73,36 @@ fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
 }
 
 #[test]
+fn predis_reads_with_its_defaults() {
+    let Some(mut php) = find_working_interpreter("php", ["-r", "require 'Predis/autoload.php';"]) else { return };
+    let nodes = start_sentinel_cluster(|_| "--replicas=1".to_owned());
+    let port = (nodes[1].port() + SENTINEL_PORT_OFFSET).to_string();
+    let output = programs::run(php.args(["--", &port]), include_bytes!("predis.php"));
+    assert_eq!(output.stdout, b"value", "{output:?}");
+    let mut wire = connect_to_sentinel_port(&nodes[1]);
+    wire.assert_reply("SENTINEL REPLICAS mymaster", "*0|");
+    assert!(wire.query_text("INFO").contains("slaves=0,sentinels=3"));
+}
+
+#[test]
+fn node_that_is_cut_off_names_a_master_only_if_it_accepts_writes() {
+    for (policy, verdict) in [("majority", "NOQUORUM"), ("available", "OK 1 usable")] {
+        let mut nodes = start_sentinel_cluster(|_| format!("--partition-policy={policy}"));
+        let mut wire = connect_to_sentinel_port(&nodes[0]);
+        nodes[1..].iter().for_each(NodeProcess::freeze);
+        nodes[0].wait_until("it is alone", |node| node.status()["live_members"] == 1);
+        assert!(wire.query_text("SENTINEL CKQUORUM mymaster").starts_with(verdict), "{policy}");
+        for line in
+            ["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "SENTINEL MASTERS", "SENTINEL MASTER mymaster", "INFO"]
+        {
+            assert_eq!(wire.query_text(line).contains("127.0.0.1"), policy == "available", "{policy}: {line}");
+        }
+        nodes[1..].iter().for_each(NodeProcess::thaw);
+        nodes[0].wait_until("all are back", |_| wire.query_text("SENTINEL CKQUORUM mymaster").starts_with("OK 3"));
+    }
+}
+
+#[test]
 fn libraries_with_password_and_tls_outlive_their_master() {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
     let file = tempfile::NamedTempFile::new().expect("a file");
@@ -88,7 +118,7 @@ fn libraries_with_password_and_tls_outlive_their_master() {
     }
     let mut nodes = start_sentinel_cluster(|port| {
         format!(
-            "--tls-port={}|--tls-cert-file={pem}|--tls-key-file={pem}|--tls-auth-clients=no",
+            "--requirepass=hush|--tls-port={}|--tls-cert-file={pem}|--tls-key-file={pem}|--tls-auth-clients=no",
             port + TLS_PORT_OFFSET
         )
     });

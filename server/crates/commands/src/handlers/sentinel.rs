@@ -1,12 +1,12 @@
 //! The commands of the sentinel port: <https://valkey.io/topics/sentinel-clients/>.
 //!
-//! They are not in the command table, because the other ports must not know them. Every node appears as a Sentinel, one
-//! as the master, and the others as its replicas.
+//! They are not in the command table, because the other ports must not know them. Every node appears as a Sentinel, and one
+//! as the master. No replicas are listed: the ROLE of every main port is `master`, and clients check that.
 
 use std::net::SocketAddr;
 
 use rondache_node::{Node, session::Session};
-use rondache_peers::sentinel::{MemberWithAddr, usable_members_master_first};
+use rondache_peers::sentinel::{MemberWithAddr, quorum, usable_members_master_first};
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_request::{
     REDIS_VERSION,
@@ -37,6 +37,7 @@ pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut R
         servers: &servers,
         id: status.me().map_or("", |me| &me.id),
         port_offset: settings.cluster.sentinel_port.wrapping_sub(main_port),
+        quorum: quorum(&status, &settings),
         epoch: status.epoch,
         down_after_ms: settings.cluster.suspicion_ms,
     };
@@ -67,9 +68,9 @@ const HELP: [&str; 7] = [
     "SENTINEL <subcommand>. Every node serves all keys, so nothing can be monitored, set or failed over by hand.",
     "GET-MASTER-ADDR-BY-NAME <name>: the address of the node that clients should use.",
     "MASTERS, MASTER <name>: that node in detail.",
-    "REPLICAS <name>: the other nodes.",
+    "REPLICAS <name>: always empty.",
     "SENTINELS <name>: the sentinel ports of the other nodes.",
-    "CKQUORUM <name>: the number of nodes.",
+    "CKQUORUM <name>: whether this node reaches enough others for a failover.",
     "MYID: the id of this node.",
 ];
 
@@ -80,6 +81,7 @@ struct EmulatedSentinel<'a> {
     /// The sentinel port minus the main port. Members do not gossip their sentinel ports, so all are assumed to use
     /// this offset.
     port_offset: u16,
+    quorum: usize,
     epoch: u64,
     down_after_ms: u64,
 }
@@ -87,11 +89,12 @@ struct EmulatedSentinel<'a> {
 impl EmulatedSentinel<'_> {
     fn run_subcommand(&self, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
         let word = lowercase_arg(args, 1);
-        let named = self.servers.split_first().filter(|_| args.get(2) == self.name.as_bytes());
+        let is_known = args.get(2) == self.name.as_bytes();
+        let named = self.servers.first().filter(|_| is_known);
         let named = named.ok_or(CommandError::coded("ERR No such master with that name"));
         match (word.as_str(), args.len()) {
             ("get-master-addr-by-name" | "get-primary-addr-by-name", 3) => match named {
-                Ok(((_, addr), _)) => {
+                Ok((_, addr)) => {
                     reply.array(2);
                     reply.bulk(addr.ip().to_string().as_bytes());
                     reply.bulk_integer(addr.port().into());
@@ -101,8 +104,8 @@ impl EmulatedSentinel<'_> {
             ("masters" | "primaries", 2) => {
                 self.describe_servers(self.servers.get(..1).unwrap_or_default(), "master", reply)
             }
-            ("master" | "primary", 3) => self.describe_server(named?.0, "master", reply),
-            ("replicas" | "slaves", 3) => self.describe_servers(named?.1, "slave", reply),
+            ("master" | "primary", 3) => self.describe_server(named?, "master", reply),
+            ("replicas" | "slaves", 3) => reply.array(named.map(|_| 0)?),
             ("sentinels", 3) => {
                 let others = named.map(|_| self.servers.iter().filter(|(member, _)| member.id != self.id))?;
                 let others = others.map(|&(member, addr)| {
@@ -110,7 +113,10 @@ impl EmulatedSentinel<'_> {
                 });
                 self.describe_servers(&Vec::from_iter(others), "sentinel", reply);
             }
-            ("ckquorum", 3) => reply.simple(&format!("OK {} usable Sentinels", named?.1.len() + 1)),
+            ("ckquorum", 3) if is_known && self.servers.is_empty() => {
+                return Err(CommandError::coded("NOQUORUM This node reaches too few members to name a master"));
+            }
+            ("ckquorum", 3) => reply.simple(&format!("OK {} usable Sentinels", named.map(|_| self.servers.len())?)),
             ("myid", 2) => reply.bulk(self.id.as_bytes()),
             ("help", 2) => {
                 reply.array(HELP.len());
@@ -133,24 +139,14 @@ impl EmulatedSentinel<'_> {
     /// Writes the description of one server. Client libraries parse every field, so timers without a meaning here are
     /// included.
     fn describe_server(&self, (member, addr): &MemberWithAddr<'_>, role: &str, reply: &mut ReplyWriter<'_>) {
-        let (Self { name, epoch, down_after_ms, .. }, id) = (self, &member.id);
-        let (others, master) = (self.servers.len() - 1, self.servers[0].1);
-        let reported = format!("info-refresh 0 role-reported {role} role-reported-time 0");
+        let (Self { name, quorum, epoch, down_after_ms, .. }, id) = (self, &member.id);
+        let others = self.servers.len() - 1;
         let (name, own) = match role {
             "master" => (
                 (*name).to_owned(),
                 format!(
-                    "{reported} config-epoch {epoch} num-slaves {others} num-other-sentinels {others} quorum 1 \
-                     failover-timeout 0 parallel-syncs 1"
-                ),
-            ),
-            "slave" => (
-                addr.to_string(),
-                format!(
-                    "{reported} master-link-down-time 0 master-link-status ok master-host {} master-port {} \
-                     slave-priority 100 slave-repl-offset 0 replica-announced 1",
-                    master.ip(),
-                    master.port()
+                    "info-refresh 0 role-reported master role-reported-time 0 config-epoch {epoch} num-slaves 0 \
+                     num-other-sentinels {others} quorum {quorum} failover-timeout 0 parallel-syncs 1"
                 ),
             ),
             _ => (id.clone(), "last-hello-message 0 voted-leader ? voted-leader-epoch 0".to_owned()),
@@ -168,7 +164,7 @@ impl EmulatedSentinel<'_> {
     fn info(&self) -> String {
         let (Self { name, id, .. }, len) = (self, self.servers.len());
         let line = |(_, addr): &MemberWithAddr<'_>| {
-            format!("master0:name={name},status=ok,address={addr},slaves={},sentinels={len}\r\n", len - 1)
+            format!("master0:name={name},status=ok,address={addr},slaves=0,sentinels={len}\r\n")
         };
         format!(
             "# Server\r\nredis_version:{REDIS_VERSION}\r\nserver_name:rondache\r\nredis_mode:sentinel\r\nrun_id:{id}\r\n\r\n\
