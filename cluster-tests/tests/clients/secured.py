@@ -1,4 +1,4 @@
-"""redis-py with TLS and a user. Arguments: a node's TLS port, the file with its certificate, and its redirect port with TLS."""
+"""redis-py with TLS and a user. Arguments: a node's TLS port, the file with its certificate, its redirect port with TLS, and its host."""
 
 import sys
 import unittest
@@ -6,7 +6,7 @@ import unittest
 import redis
 
 raises = unittest.TestCase().assertRaises
-options = dict(host="127.0.0.1", ssl=True, ssl_ca_certs=sys.argv[2], username="shop")
+options = dict(host=sys.argv[4], ssl=True, ssl_ca_certs=sys.argv[2], username="shop")
 
 for kind, port in ((redis.Redis, sys.argv[1]), (redis.RedisCluster, sys.argv[3])):
     client = kind(port=int(port), password="hush", **options)

@@ -78,7 +78,7 @@ impl World {
     fn new() -> Self {
         let node = Node::new(Settings { bulk_len_max: VALUE_LEN_MAX, ..Settings::default() });
         let MemberInfo { identity: peer, addrs, .. } = member(7);
-        node.cluster.routing.put_peer(Peer { identity: peer, addrs, is_dead: false });
+        node.cluster.routing.put_peer(Peer { identity: peer, addrs, hostname: None, is_dead: false });
         node.cluster.routing.set_clustered(true);
         let (replication, outlets) = Replication::new(node.clone(), 1);
         let mut storage = NodeStorage::new(replication.clone());
@@ -121,6 +121,7 @@ pub fn member(id: u128) -> MemberInfo {
         zone: String::new(),
         is_leaving: false,
         is_slow: false,
+        hostname: None,
         lagging: Default::default(),
         protocol: (3, 3),
         release: [0; 3],

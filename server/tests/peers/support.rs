@@ -78,7 +78,7 @@ impl Cluster {
     fn peer(&self, at: usize, bus: SocketAddr) -> Peer {
         let client = self.nodes[at].addr();
         let addrs = Addrs { client, redirect: client, replica: client, bus, admin: client, tls: None };
-        Peer { identity: self.nodes[at].node().cluster.identity, addrs, is_dead: false }
+        Peer { identity: self.nodes[at].node().cluster.identity, addrs, hostname: None, is_dead: false }
     }
 
     /// The index of node `other` among the peers of node `at`.

@@ -73,6 +73,35 @@ fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
 }
 
 #[test]
+fn every_port_announces_the_advertised_name() {
+    let mut nodes = start_sentinel_cluster(|_| "--advertise=localhost|--replicas=2".to_owned());
+    let check = |addr, lines: &[&str]| {
+        let mut wire = Wire::connect(addr);
+        for line in lines {
+            let reply = wire.query_text(line);
+            assert!(reply.contains("localhost"), "{line}: {reply}");
+            assert_eq!(reply.contains("127.0.0.1"), *line == "CLUSTER SHARDS", "{line}: {reply}");
+        }
+    };
+    for node in &nodes {
+        let at = |offset: u16| (node.addr().ip(), node.port() + offset).into();
+        check(node.addr(), &["RONDACHE SLOTS", "ROLE", "INFO replication"]);
+        check(node.redirect_addr(), &["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"]);
+        check(at(3000), &["SET k v", "ROLE", "INFO replication", "CLUSTER NODES"]);
+        let lines =
+            ["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "SENTINEL MASTERS", "SENTINEL SENTINELS mymaster", "INFO"];
+        check(at(SENTINEL_PORT_OFFSET), &lines);
+    }
+    let info = connect_to_sentinel_port(&nodes[0]).query_text("INFO");
+    nodes.sort_by_key(|node| !info.contains(&format!("localhost:{},", node.port())));
+    let mut wire = connect_to_sentinel_port(&nodes[1]);
+    wire.query_text("SUBSCRIBE +switch-master");
+    nodes[0].kill();
+    let message = text_of(&wire.reply().expect("a message"));
+    assert!(message.contains(&format!("mymaster localhost {} localhost ", nodes[0].port())), "{message}");
+}
+
+#[test]
 fn predis_reads_with_its_defaults() {
     let Some(mut php) = find_working_interpreter("php", ["-r", "require 'Predis/autoload.php';"]) else { return };
     let nodes = start_sentinel_cluster(|_| "--replicas=1".to_owned());

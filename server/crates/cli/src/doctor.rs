@@ -104,15 +104,15 @@ fn check_member(
         return problems;
     }
     let mut target = target.clone();
-    // Verify the member's certificate against the host name from `--node`, because the certificate may not list the
-    // member's IP address.
-    let first_node = std::mem::replace(&mut target.node, addrs.main.to_string());
-    if let (Some(tls), Some((host, _))) = (&mut target.tls, first_node.rsplit_once(':')) {
+    // If the member has no host name, verify its certificate against the one from `--node`, because the certificate may
+    // not list the member's IP address.
+    let first_node = std::mem::replace(&mut target.node, member.named(addrs.main).to_string());
+    if let (Some(tls), Some((host, _)), None) = (&mut target.tls, first_node.rsplit_once(':'), &member.hostname) {
         tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());
     }
     match Client::connect(&target).and_then(|mut client| client.status()) {
         Ok(status) if status.me().is_none_or(|me| me.id != member.id) => {
-            let what = format!("another node answers at {}, which it advertises", addrs.main);
+            let what = format!("another node answers at {}, which it advertises", target.node);
             problems.push(problem(what, "start it with --advertise HOST[:PORT]"));
         }
         Ok(status) => {

@@ -1,6 +1,6 @@
 //! Members, and the view of them that a node has.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
 use hashbrown::{HashMap, HashSet};
 use rondache_protocol::bus::identity::{Identity, NodeId};
@@ -47,6 +47,44 @@ impl Addrs {
     }
 }
 
+/// A port of a node, as clients are told to reach it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedAddr {
+    /// The IP address and the port.
+    pub addr: SocketAddr,
+    /// See [`MemberInfo::hostname`].
+    pub hostname: Option<String>,
+}
+
+impl NamedAddr {
+    /// An address of the node with this host name.
+    #[must_use]
+    pub fn new(addr: SocketAddr, hostname: Option<&str>) -> Self {
+        Self { addr, hostname: hostname.map(str::to_owned) }
+    }
+
+    /// The host name, or else the IP address. An IPv6 address has no brackets, as clients expect.
+    #[must_use]
+    pub fn host(&self) -> String {
+        self.hostname.clone().unwrap_or_else(|| self.addr.ip().to_string())
+    }
+
+    /// The port.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.addr.port()
+    }
+}
+
+impl fmt::Display for NamedAddr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.hostname {
+            Some(name) => write!(f, "{name}:{}", self.port()),
+            None => self.addr.fmt(f),
+        }
+    }
+}
+
 /// The description that a member gossips about itself. Each change has a higher `version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
@@ -62,6 +100,9 @@ pub struct MemberInfo {
     pub dir_id: Option<u64>,
     /// The member's addresses.
     pub addrs: Addrs,
+    /// The name that clients get in place of the IP address. Other nodes never resolve it.
+    #[serde(default)]
+    pub hostname: Option<String>,
     /// The member's share of the slots in hundredths: 100 is weight 1, and a node with 0 owns nothing.
     pub weight: u32,
     /// The member's memory, by which the placement adjusts the weight.

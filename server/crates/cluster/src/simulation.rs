@@ -41,6 +41,7 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
         zone: "zone-a".to_owned(),
         is_leaving: false,
         is_slow: false,
+        hostname: None,
         lagging: Default::default(),
         protocol: rondache_protocol::bus::hello::VERSIONS,
         release: [0; 3],

@@ -262,6 +262,12 @@ impl Settings {
         loopback_if_unspecified(addr)
     }
 
+    /// The host in `advertise`, unless it is an IP address.
+    #[must_use]
+    pub fn advertised_hostname(&self) -> Option<&str> {
+        Some(self.cluster.advertise.as_str()).filter(|host| !host.is_empty() && host.parse::<IpAddr>().is_err())
+    }
+
     fn advertised_port(&self, addr: SocketAddr) -> u16 {
         let Some(outer) = self.cluster.advertised_port.filter(|_| addr.port() != 0) else { return addr.port() };
         let inner = self.main_addrs().first().map_or(outer, SocketAddr::port);

@@ -119,6 +119,7 @@ impl Cluster {
         status.growth = self.routing.is_alone().then(growth);
         for me in &mut status.members {
             (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
+            me.hostname = settings.advertised_hostname().map(str::to_owned);
         }
         status
     }

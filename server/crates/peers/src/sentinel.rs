@@ -1,13 +1,12 @@
 //! The member that Sentinel's clients get as their master. It follows from the slot table, so all nodes name the same.
 
-use std::net::SocketAddr;
-
+use rondache_cluster::member::NamedAddr;
 use rondache_config::{cluster::PartitionPolicy, settings::Settings};
 use rondache_status::{ClusterStatus, MemberState, MemberStatus};
 use rondache_vocabulary::DATABASES;
 
 /// A member, and the address of its main port, which is given to Sentinel clients.
-pub type MemberWithAddr<'s> = (&'s MemberStatus, SocketAddr);
+pub type MemberWithAddr<'s> = (&'s MemberStatus, NamedAddr);
 
 /// The members that clients may use, with the master first. Empty while the node looks for its cluster, or is cut off.
 ///
@@ -25,7 +24,10 @@ pub fn usable_members_master_first<'s>(status: &'s ClusterStatus, settings: &Set
     let mut members = Vec::from_iter(status.known_members().filter(|(_, member)| is_usable(member)));
     members.sort_by_key(|(place, _)| holders().position(|holder| holder == place).unwrap_or(usize::MAX));
     let uses_tls = !settings.tls_ports().main.is_empty();
-    members.into_iter().filter_map(|(_, member)| Some((member, member.addrs.for_clients(uses_tls)?.main))).collect()
+    members
+        .into_iter()
+        .filter_map(|(_, member)| Some((member, member.named(member.addrs.for_clients(uses_tls)?.main))))
+        .collect()
 }
 
 /// How many members a failover needs.

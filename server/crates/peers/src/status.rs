@@ -165,7 +165,8 @@ mod tests {
         routing.set_clustered(true);
         let [b, c] = [2, 3].map(|id| {
             let addrs = snapshot.members[id as usize - 1].addrs;
-            let peer = Peer { identity: Identity { generation: 1, id: NodeId(id) }, addrs, is_dead: false };
+            let peer =
+                Peer { identity: Identity { generation: 1, id: NodeId(id) }, addrs, hostname: None, is_dead: false };
             routing.put_peer(peer).unwrap()
         });
         for range in &snapshot.ranges {

@@ -6,7 +6,7 @@
 pub mod problems;
 pub mod survey;
 
-use rondache_cluster::member::{Addrs, WEIGHT_ONE};
+use rondache_cluster::member::{Addrs, NamedAddr, WEIGHT_ONE};
 use rondache_protocol::{
     bus::{hello::VERSIONS, identity::Identity},
     slot::SLOTS,
@@ -141,6 +141,8 @@ pub struct MemberStatus {
     pub cluster_version_max: u16,
     /// The member's addresses.
     pub addrs: Addrs,
+    /// The name that clients get in place of the IP address.
+    pub hostname: Option<String>,
     /// The member's state.
     pub state: MemberState,
     /// The member's weight in hundredths.
@@ -170,6 +172,14 @@ pub struct MemberStatus {
     /// The member's recent traffic, if known.
     #[serde(skip)]
     pub pulse: Option<RecentTraffic>,
+}
+
+impl MemberStatus {
+    /// One of the member's addresses, with its host name.
+    #[must_use]
+    pub fn named(&self, addr: std::net::SocketAddr) -> NamedAddr {
+        NamedAddr::new(addr, self.hostname.as_deref())
+    }
 }
 
 /// The lookups of keys since a node's start, or since `CONFIG RESETSTAT`.
@@ -283,6 +293,7 @@ impl ClusterStatus {
             release: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_version_max: VERSIONS.1,
             addrs,
+            hostname: None,
             state: MemberState::Active,
             weight: WEIGHT_ONE,
             zone: String::new(),

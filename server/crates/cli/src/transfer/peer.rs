@@ -61,8 +61,8 @@ impl ServerConnection {
             Err(error) if error.is_unreachable() => return Err(with_tls_hint(error)),
             status => status.map(|status| (status.members, status.cluster_id)).unwrap_or_default(),
         };
-        let addrs = members.iter().filter_map(|member| member.addrs.for_clients(target.tls.is_some()));
-        let members = addrs.filter(|_| members.len() > 1).map(|addrs| addrs.main.to_string()).collect();
+        let addrs = members.iter().filter_map(|it| Some(it.named(it.addrs.for_clients(target.tls.is_some())?.main)));
+        let members = addrs.filter(|_| members.len() > 1).map(|addr| addr.to_string()).collect();
         let client = Some((client.with_timeout(REPLY_TIMEOUT), 0));
         let mut peer = Self {
             target: target.clone(),

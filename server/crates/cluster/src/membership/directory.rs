@@ -17,6 +17,9 @@ use super::{
 };
 use crate::member::{Health, MemberInfo};
 
+/// No longer name can be resolved.
+const HOSTNAME_LEN_MAX: usize = 255;
+
 /// An item that is piggybacked on the gossip datagrams of foca, the SWIM library.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "items are sent and read one at a time, never kept")]
@@ -39,7 +42,7 @@ pub(super) enum GossipItemError {
     #[error(transparent)]
     Codec(#[from] CodecError),
     /// A name or a zone is too long for a datagram.
-    #[error("a member's name or zone is longer than {NAME_LEN_MAX} bytes")]
+    #[error("a member's name or zone is longer than {NAME_LEN_MAX} bytes, or its host name than {HOSTNAME_LEN_MAX}")]
     LongName,
 }
 
@@ -121,7 +124,12 @@ impl DirectoryState {
 
 /// Rejects an info whose texts would not fit into a datagram.
 pub(super) fn check_name_lengths(info: &MemberInfo) -> Result<(), GossipItemError> {
-    if info.name.len().max(info.zone.len()) > NAME_LEN_MAX { Err(GossipItemError::LongName) } else { Ok(()) }
+    let has_long_host = info.hostname.as_ref().is_some_and(|name| name.len() > HOSTNAME_LEN_MAX);
+    if has_long_host || info.name.len().max(info.zone.len()) > NAME_LEN_MAX {
+        Err(GossipItemError::LongName)
+    } else {
+        Ok(())
+    }
 }
 
 impl BroadcastHandler<GossipId> for Directory {

@@ -9,8 +9,7 @@
 //!
 //! The route is read while the slot's shard is locked, so that it stays valid until the command has run.
 
-use std::net::SocketAddr;
-
+use rondache_cluster::member::NamedAddr;
 use rondache_node::{Node, session::Session};
 use rondache_peers::routing::Route;
 use rondache_protocol::{
@@ -71,7 +70,7 @@ fn moved_error_for_owner(node: &Node, session: &Session, slot: u16) -> Option<Co
     let Route::Peer(peer) = node.cluster.routing.route(slot) else { return None };
     let owner = node.cluster.routing.peer(peer).filter(|peer| !peer.is_dead)?;
     let addrs = owner.addrs.for_clients(session.client.uses_tls())?;
-    Some(moved_to(slot, addrs.redirect))
+    Some(moved_to(slot, &NamedAddr::new(addrs.redirect, owner.hostname.as_deref())))
 }
 
 /// `MOVED` from the replica port to the redirect port of the same node.
@@ -79,12 +78,12 @@ fn moved_error_for_owner(node: &Node, session: &Session, slot: u16) -> Option<Co
 fn moved_error_for_own_redirect_port(node: &Node, session: &Session, slot: u16) -> CommandError {
     let settings = node.settings.load();
     let ports = settings.client_ports(session.client.uses_tls());
-    moved_to(slot, settings.addr_reachable_by_client(&ports.redirect, session.client.local_addr.ip()))
+    let addr = settings.addr_reachable_by_client(&ports.redirect, session.client.local_addr.ip());
+    moved_to(slot, &NamedAddr::new(addr, settings.advertised_hostname()))
 }
 
-fn moved_to(slot: u16, addr: SocketAddr) -> CommandError {
-    // Clients expect an IPv6 address without brackets.
-    CommandError::Other(format!("MOVED {slot} {}:{}", addr.ip(), addr.port()).into())
+fn moved_to(slot: u16, addr: &NamedAddr) -> CommandError {
+    CommandError::Other(format!("MOVED {slot} {}:{}", addr.host(), addr.port()).into())
 }
 
 /// The slot of a command's keys. `None` if there are no keys.
@@ -204,6 +203,7 @@ mod tests {
                 admin: at(9001),
                 tls: Some(ClientAddrs { main: at(7101), redirect: at(8101), replica: at(10_101) }),
             },
+            hostname: None,
             is_dead: false,
         };
         let routing = &harness.node().cluster.routing;

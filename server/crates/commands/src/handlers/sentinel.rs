@@ -96,7 +96,7 @@ impl EmulatedSentinel<'_> {
             ("get-master-addr-by-name" | "get-primary-addr-by-name", 3) => match named {
                 Ok((_, addr)) => {
                     reply.array(2);
-                    reply.bulk(addr.ip().to_string().as_bytes());
+                    reply.bulk(addr.host().as_bytes());
                     reply.bulk_integer(addr.port().into());
                 }
                 Err(_) => reply.null_array(),
@@ -108,8 +108,9 @@ impl EmulatedSentinel<'_> {
             ("replicas" | "slaves", 3) => reply.array(named.map(|_| 0)?),
             ("sentinels", 3) => {
                 let others = named.map(|_| self.servers.iter().filter(|(member, _)| member.id != self.id))?;
-                let others = others.map(|&(member, addr)| {
-                    (member, SocketAddr::new(addr.ip(), member.addrs.client.port().wrapping_add(self.port_offset)))
+                let others = others.map(|(member, main)| {
+                    let port = member.addrs.client.port().wrapping_add(self.port_offset);
+                    (*member, member.named(SocketAddr::new(main.addr.ip(), port)))
                 });
                 self.describe_servers(&Vec::from_iter(others), "sentinel", reply);
             }
@@ -154,7 +155,7 @@ impl EmulatedSentinel<'_> {
         let fields = format!(
             "name {name} ip {} port {} runid {id} flags {role} link-pending-commands 0 link-refcount 1 last-ping-sent 0 \
              last-ok-ping-reply 0 last-ping-reply 0 down-after-milliseconds {down_after_ms} {own}",
-            addr.ip(),
+            addr.host(),
             addr.port()
         );
         reply.map(fields.split(' ').count() / 2);

@@ -133,7 +133,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         ValueFormat::Text("HOST, HOST:PORT or HOST:PORT@BUSPORT"),
         |s| texts::show_advertise(&s.cluster),
         |s, text| texts::read_advertise(&mut s.cluster, text),
-        "The host name or address by which other nodes and clients reach this node. A name is resolved at the start. \
+        "The host name or address by which other nodes and clients reach this node. Clients get a name as it is. For \
+         other nodes it is resolved at the start. \
          By default the first address of `listen`; if that stands for all addresses, the one that is used to reach a \
          seed. PORT is the main port as others see it, as with Docker's `-p`. The other ports keep their distances from it.",
     )

@@ -45,12 +45,14 @@ pub enum Route {
 pub struct PeerIndex(pub u16);
 
 /// Another node and its addresses. A node that has restarted (a new generation) is a new peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// The node and its generation.
     pub identity: Identity,
     /// The peer's addresses.
     pub addrs: Addrs,
+    /// The name that clients get in place of the IP address.
+    pub hostname: Option<Arc<str>>,
     /// Whether gossip has declared the peer dead. Nothing is sent to a dead peer.
     pub is_dead: bool,
 }
@@ -239,7 +241,7 @@ impl Routing {
     /// The peer with that index.
     #[must_use]
     pub fn peer(&self, index: PeerIndex) -> Option<Peer> {
-        self.peers.read().get(usize::from(index.0)).copied()
+        self.peers.read().get(usize::from(index.0)).cloned()
     }
 
     /// All peers by index, dead ones included.

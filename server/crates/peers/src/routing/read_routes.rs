@@ -134,6 +134,7 @@ mod tests {
                 zone: (*zone).to_owned(),
                 is_leaving: false,
                 is_slow: false,
+                hostname: None,
                 lagging: Default::default(),
                 protocol: (2, 2),
                 release: [0; 3],
@@ -147,7 +148,7 @@ mod tests {
     fn chosen_read_replica(me: u128, zones: &[(u128, &str)], from: ReadFrom) -> Option<u128> {
         let (routing, routes, view) = (Routing::default(), ReadRoutes::default(), view(zones));
         for id in 1..=4 {
-            routing.put_peer(Peer { identity: node(id), addrs: addrs(), is_dead: false });
+            routing.put_peer(Peer { identity: node(id), addrs: addrs(), hostname: None, is_dead: false });
         }
         let mut table = SlotTable::new(SLOTS);
 

@@ -162,7 +162,7 @@ impl TestEntryNode {
         let node = node(settings);
         let addrs = Addrs { client: addr(), redirect: addr(), replica: addr(), bus: addr(), admin: addr(), tls: None };
         let identity = Identity { id: NodeId(7), generation: 1 };
-        assert_eq!(node.cluster.routing.put_peer(Peer { identity, addrs, is_dead: false }), Some(PEER));
+        assert_eq!(node.cluster.routing.put_peer(Peer { identity, addrs, hostname: None, is_dead: false }), Some(PEER));
         node.cluster.routing.set_clustered(true);
         let session = Session::logged_in(node.clients.register(addr(), addr(), -1, 0));
         let worker = Worker::without_sockets(&node);

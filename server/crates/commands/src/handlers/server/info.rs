@@ -384,7 +384,7 @@ fn replication_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     match reported_master_addr(ctx, &status) {
         Some(master) => {
             report.field("role", "slave");
-            report.field("master_host", master.ip());
+            report.field("master_host", master.host());
             report.field("master_port", master.port());
             report.field("master_link_status", "up");
         }
@@ -392,11 +392,11 @@ fn replication_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     }
     report.field("connected_slaves", replica_members.len());
     for (index, member) in replica_members.iter().enumerate() {
-        let addr = member.addrs.client;
+        let addr = member.named(member.addrs.client);
         let lag_s = member.lag_ms.unwrap_or(0) / 1000;
         report.line(format_args!(
             "slave{index}:ip={},port={},state=online,offset=0,lag={lag_s},type=replica",
-            addr.ip(),
+            addr.host(),
             addr.port()
         ));
     }

@@ -8,8 +8,9 @@
 //! replicas of all slots of a master. There a node is listed as the replica of an owner that it replicates completely.
 //! That is the case with two nodes, or with many `replicas`.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::collections::BTreeMap;
 
+use rondache_cluster::member::NamedAddr;
 use rondache_status::{ClusterStatus, MemberStatus};
 
 use super::slots;
@@ -47,7 +48,7 @@ pub(super) fn full_replica_owner_pairs(status: &ClusterStatus) -> Vec<(u16, u16)
 
 /// For a client at the replica port: the master that `CLUSTER NODES` shows for this node. `None`: this node is shown as
 /// a master.
-pub(in crate::handlers) fn reported_master_addr(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Option<SocketAddr> {
+pub(in crate::handlers) fn reported_master_addr(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Option<NamedAddr> {
     if !ctx.session.caller.is_on_replica_port() {
         return None;
     }

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, net::SocketAddr};
 
-use rondache_cluster::member::{ClientAddrs, WEIGHT_ONE};
+use rondache_cluster::member::{ClientAddrs, NamedAddr, WEIGHT_ONE};
 use rondache_config::ports::ClientPorts;
 use rondache_protocol::resp::writer::ReplyWriter;
 use rondache_request::{
@@ -28,20 +28,20 @@ pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         ctx.reply.integer(i64::from(run.last));
         if let Some(member) = status.member(owner) {
             let addr = redirect_port_addr(ctx, &status, owner, member);
-            write_node_entry(ctx, member, addr, &member.id);
+            write_node_entry(ctx, member, &addr, &member.id);
         }
         for (place, member) in replicas {
             let addr = replica_port_addr(ctx, &status, place, member);
-            write_node_entry(ctx, member, addr, &replicas::replica_port_id(member));
+            write_node_entry(ctx, member, &addr, &replicas::replica_port_id(member));
         }
     }
     Ok(())
 }
 
 /// Writes one node: address, port, id, metadata.
-fn write_node_entry(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: SocketAddr, id: &str) {
+fn write_node_entry(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: &NamedAddr, id: &str) {
     ctx.reply.array(4);
-    ctx.reply.bulk(addr.ip().to_string().as_bytes());
+    ctx.reply.bulk(addr.host().as_bytes());
     ctx.reply.integer(i64::from(addr.port()));
     ctx.reply.bulk(id.as_bytes());
     write_node_metadata(ctx, member);
@@ -105,24 +105,23 @@ pub(super) fn shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         reply.bulk(b"nodes");
         reply.array(1 + replicas.len());
         let addr = redirect_port_addr(ctx, &status, place, member);
-        describe_shard_member(ctx, member, addr, &member.id, "master");
+        describe_shard_member(ctx, member, &addr, &member.id, "master");
         for (place, member) in replicas {
             let addr = replica_port_addr(ctx, &status, place, member);
-            describe_shard_member(ctx, member, addr, &replicas::replica_port_id(member), "replica");
+            describe_shard_member(ctx, member, &addr, &replicas::replica_port_id(member), "replica");
         }
     }
     Ok(())
 }
 
-fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: SocketAddr, id: &str, role: &str) {
-    let ip = addr.ip().to_string();
+fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: &NamedAddr, id: &str, role: &str) {
     let health = match member.state {
         MemberState::Dead | MemberState::Left => "fail",
         MemberState::Joining => "loading",
         MemberState::Active | MemberState::Leaving | MemberState::Suspect => "online",
     };
     let reply = &mut ctx.reply;
-    reply.map(7);
+    reply.map(7 + usize::from(addr.hostname.is_some()));
     let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
@@ -130,8 +129,11 @@ fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: Soc
     text(reply, "id", id);
     reply.bulk(b"port");
     reply.integer(i64::from(addr.port()));
-    text(reply, "ip", &ip);
-    text(reply, "endpoint", &ip);
+    text(reply, "ip", &addr.addr.ip().to_string());
+    text(reply, "endpoint", &addr.host());
+    if let Some(name) = &addr.hostname {
+        text(reply, "hostname", name);
+    }
     text(reply, "role", role);
     reply.bulk(b"replication-offset");
     reply.integer(0);
@@ -211,7 +213,7 @@ fn requested_member_state(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<MemberSt
 /// A node as cluster clients see it: a master at its redirect port, and a replica at its replica port.
 struct NodeRole<'a> {
     id: &'a str,
-    addr: SocketAddr,
+    addr: NamedAddr,
     /// The replica's master. `None` for a master.
     master: Option<&'a str>,
     /// Whether the asking client is connected to `addr`. `CLUSTER NODES` shows this as the flag `myself`.
@@ -230,10 +232,12 @@ fn cluster_nodes_line(status: &ClusterStatus, member: &MemberStatus, role: &Node
     };
     let heard_ms = if role.is_myself || member.state.is_gone() { 0 } else { clock::unix_ms() };
     let link = if member.state.is_gone() { "disconnected" } else { "connected" };
+    // The name also replaces the IP address, because some clients ignore the field after the comma.
+    let hostname = role.addr.hostname.as_ref().map(|name| format!(",{name}")).unwrap_or_default();
     format!(
-        "{} {}:{}@{} {myself}{kind}{health} {} 0 {heard_ms} {} {link}",
+        "{} {}:{}@{}{hostname} {myself}{kind}{health} {} 0 {heard_ms} {} {link}",
         role.id,
-        role.addr.ip(),
+        role.addr.host(),
         role.addr.port(),
         member.addrs.bus.port(),
         role.master.unwrap_or("-"),
@@ -262,7 +266,7 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     if let Some(master) = reported_master_addr(ctx, &status) {
         ctx.reply.array(5);
         ctx.reply.bulk(b"slave");
-        ctx.reply.bulk(master.ip().to_string().as_bytes());
+        ctx.reply.bulk(master.host().as_bytes());
         ctx.reply.integer(i64::from(master.port()));
         ctx.reply.bulk(b"connected");
         ctx.reply.integer(0);
@@ -275,7 +279,7 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.reply.array(replica_members.len());
     for member in replica_members {
         ctx.reply.array(3);
-        ctx.reply.bulk(member.addrs.client.ip().to_string().as_bytes());
+        ctx.reply.bulk(member.named(member.addrs.client).host().as_bytes());
         ctx.reply.bulk_integer(i64::from(member.addrs.client.port()));
         ctx.reply.bulk(b"0");
     }
@@ -309,9 +313,9 @@ pub(super) fn redirect_port_addr(
     status: &ClusterStatus,
     place: u16,
     member: &MemberStatus,
-) -> SocketAddr {
+) -> NamedAddr {
     peer_client_addrs(ctx, status, place, member)
-        .map_or_else(|| own_reachable_addr(ctx, |ports| ports.redirect), |addrs| addrs.redirect)
+        .map_or_else(|| own_reachable_addr(ctx, |ports| ports.redirect), |addrs| member.named(addrs.redirect))
 }
 
 /// The address at which this client reaches the replica port of `member`. `place` is the member's index in `status`.
@@ -320,9 +324,9 @@ pub(super) fn replica_port_addr(
     status: &ClusterStatus,
     place: u16,
     member: &MemberStatus,
-) -> SocketAddr {
+) -> NamedAddr {
     peer_client_addrs(ctx, status, place, member)
-        .map_or_else(|| own_reachable_addr(ctx, |ports| ports.replica), |addrs| addrs.replica)
+        .map_or_else(|| own_reachable_addr(ctx, |ports| ports.replica), |addrs| member.named(addrs.replica))
 }
 
 /// Another member's TLS or plain addresses, whichever this client uses. `None` if the member has no such addresses, or
@@ -337,10 +341,12 @@ fn peer_client_addrs(
     addrs.filter(|_| place != status.myself)
 }
 
-fn own_reachable_addr(ctx: &Ctx<'_, '_>, choose: impl FnOnce(ClientPorts) -> Vec<SocketAddr>) -> SocketAddr {
+fn own_reachable_addr(ctx: &Ctx<'_, '_>, choose: impl FnOnce(ClientPorts) -> Vec<SocketAddr>) -> NamedAddr {
     let client = &ctx.session.client;
     let settings = ctx.node.settings.load();
-    settings.addr_reachable_by_client(&choose(settings.client_ports(client.uses_tls())), client.local_addr.ip())
+    let addr =
+        settings.addr_reachable_by_client(&choose(settings.client_ports(client.uses_tls())), client.local_addr.ip());
+    NamedAddr::new(addr, settings.advertised_hostname())
 }
 
 #[cfg(test)]

@@ -579,13 +579,15 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
     let routing = &node.cluster.routing;
     let known = routing.peers();
     for member in view.members.values().filter(|member| member.info.identity != node.cluster.identity) {
-        let peer = Peer { identity: member.info.identity, addrs: member.info.addrs, is_dead: !member.may_serve() };
+        let hostname = member.info.hostname.as_deref().map(Arc::from);
+        let peer =
+            Peer { identity: member.info.identity, addrs: member.info.addrs, hostname, is_dead: !member.may_serve() };
         if !known.contains(&peer) && routing.put_peer(peer).is_none() {
             tracing::error!("this node has known too many other nodes: restart it");
         }
     }
     for peer in known.iter().filter(|peer| !peer.is_dead && !view.is_alive(&peer.identity)) {
-        routing.put_peer(Peer { is_dead: true, ..*peer });
+        routing.put_peer(Peer { is_dead: true, ..peer.clone() });
         replication.close_streams_of_peer(&peer.identity);
     }
     // Wakes requests that wait for an owner's return or death.

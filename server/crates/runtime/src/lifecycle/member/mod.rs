@@ -73,6 +73,7 @@ fn member_info(node: &Node, dir_id: Option<u64>) -> MemberInfo {
         is_name_configured: !settings.cluster.node_name.is_empty(),
         dir_id,
         addrs: own_addrs(&settings),
+        hostname: settings.advertised_hostname().map(str::to_owned),
         weight: settings.cluster.weight.unwrap_or(WEIGHT_ONE),
         capacity: MemberMemory {
             bytes: settings.maxmemory_bytes,

@@ -1,7 +1,6 @@
 //! Builds the status for users and operators from the coordinator's table and placement.
 
 use std::{
-    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -9,7 +8,7 @@ use std::{
 use hashbrown::HashMap;
 use rondache_cluster::{
     coordinator::{Coordinator, placement::Placement, progress::Progress},
-    member::{Health, Member, Standing, View},
+    member::{Health, Member, NamedAddr, Standing, View},
     placement::memory,
     table::epoch_counter,
 };
@@ -36,7 +35,7 @@ pub(super) struct StatusPublisher {
     slots: SlotSummary,
     has_been_warm: bool,
     /// The master that was last reported to clients of the sentinel port.
-    master: Option<SocketAddr>,
+    master: Option<NamedAddr>,
     rebalancing: Option<RebalanceStart>,
     /// When each member was first seen (Unix time in ms).
     first_seen_ms: HashMap<Identity, u64>,
@@ -113,13 +112,19 @@ impl StatusPublisher {
         // The store divides cluster-wide limits by the number of owners.
         node.store.set_owner_count(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
         let settings = node.settings.load();
-        let master = sentinel::usable_members_master_first(&status, &settings).first().map(|(_, addr)| *addr);
+        let master = sentinel::usable_members_master_first(&status, &settings).first().map(|(_, addr)| addr.clone());
         node.cluster.status.publish(status);
         if let Some(new) = master
-            && let Some(old) = self.master.replace(new).filter(|old| *old != new)
+            && let Some(old) = self.master.replace(new.clone()).filter(|old| *old != new)
         {
-            let message =
-                format!("{} {} {} {} {}", settings.cluster.sentinel_name, old.ip(), old.port(), new.ip(), new.port());
+            let message = format!(
+                "{} {} {} {} {}",
+                settings.cluster.sentinel_name,
+                old.host(),
+                old.port(),
+                new.host(),
+                new.port()
+            );
             node.hub.sentinel_channels.publish(b"+switch-master", message.as_bytes());
         }
     }
@@ -168,6 +173,7 @@ impl StatusPublisher {
                 release: member.info.release.map(|number| number.to_string()).join("."),
                 cluster_version_max: member.info.protocol.1,
                 addrs: member.info.addrs,
+                hostname: member.info.hostname.clone(),
                 state: state(member, standing == Standing::Gone || has_successor(view, member), *share),
                 weight: weights.get(&member.info.identity).copied().unwrap_or(member.info.weight),
                 zone: member.info.zone.clone(),

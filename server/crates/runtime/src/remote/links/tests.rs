@@ -278,7 +278,7 @@ fn links_to_new_peers_connect_before_the_first_request() {
     let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
     let addrs = Addrs { client: addr, redirect: addr, replica: addr, bus: addr, admin: addr, tls: None };
     for (id, is_dead) in [(1, true), (2, false)] {
-        routing.put_peer(Peer { identity: Identity { id: NodeId(id), generation: 1 }, addrs, is_dead });
+        routing.put_peer(Peer { identity: Identity { id: NodeId(id), generation: 1 }, addrs, hostname: None, is_dead });
     }
     links.tick(&routing, now);
     assert_eq!(links.take_peers_needing_task(), [PeerIndex(1)]);

@@ -142,7 +142,7 @@ impl World {
             Addrs { client: nowhere, redirect: nowhere, replica: nowhere, bus: nowhere, admin: nowhere, tls: None };
         for node in &nodes {
             for peer in &nodes {
-                let peer = Peer { identity: peer.identity(), addrs, is_dead: false };
+                let peer = Peer { identity: peer.identity(), addrs, hostname: None, is_dead: false };
                 node.node.cluster.routing.put_peer(peer);
             }
         }
