@@ -7,7 +7,7 @@ use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
     rustls::{
-        ClientConfig, Error, RootCertStore,
+        CertificateError, ClientConfig, Error, RootCertStore,
         crypto::ring,
         pki_types::{CertificateDer, ServerName, pem::PemObject},
     },
@@ -51,6 +51,10 @@ pub(super) async fn handshake(
 /// Converts an error during the TLS handshake, separating certificate and TLS errors from plain I/O errors.
 fn to_link_error(error: io::Error) -> LinkError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
+        Some(Error::InvalidCertificate(CertificateError::Other(cause))) => LinkError::Certificate(
+            format!("{cause}. If it has version 1 or CA:TRUE, the node's log names the file and an openssl command")
+                .into(),
+        ),
         Some(error @ Error::InvalidCertificate(_)) => LinkError::Certificate(error.to_string().into()),
         Some(error) => LinkError::Tls(error.to_string().into()),
         None => error.into(),

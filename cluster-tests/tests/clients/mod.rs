@@ -5,6 +5,7 @@
 //! tests are skipped with a message then, or fail with `TEST_REQUIRE_CLIENTS=1`.
 
 mod alone;
+mod certificates;
 mod cluster_facts;
 mod death;
 mod glide;

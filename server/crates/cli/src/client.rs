@@ -5,8 +5,6 @@ use std::{
     io::{self, Read, Write},
     net::{TcpStream, ToSocketAddrs},
     os::unix::net::UnixStream,
-    path::Path,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -17,16 +15,9 @@ use rondache_protocol::resp::{
     value::Value,
 };
 use rondache_status::ClusterStatus;
-use tokio_rustls::rustls::{
-    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
-    crypto::ring,
-    pki_types::{
-        CertificateDer, PrivateKeyDer, ServerName,
-        pem::{self, PemObject},
-    },
-};
+use tokio_rustls::rustls::StreamOwned;
 
-use crate::{DEMO_PORT, Target, TargetTls};
+use crate::{DEMO_PORT, Target, tls::begin_tls};
 
 /// The timeout for connecting and for each reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -346,28 +337,6 @@ impl Read for Client {
         self.unread.copy_to_slice(&mut buf[..len]);
         Ok(len)
     }
-}
-
-fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnection> {
-    let unreadable = |path: &Path, error: pem::Error| io::Error::other(format!("{}: {error}", path.display()));
-    let certificates = |path: &Path| -> io::Result<Vec<CertificateDer<'static>>> {
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, error))
-    };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(&tls.authorities)?);
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let builder =
-        builder.with_safe_default_protocol_versions().map_err(io::Error::other)?.with_root_certificates(roots);
-    let config = match &tls.identity {
-        None => builder.with_no_client_auth(),
-        Some((chain, key)) => {
-            let key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
-            builder.with_client_auth_cert(certificates(chain)?, key).map_err(io::Error::other)?
-        }
-    };
-    let host = node.rsplit_once(':').map_or(node, |(host, _)| host).trim_matches(['[', ']']);
-    let name = ServerName::try_from(tls.name.as_deref().unwrap_or(host).to_owned()).map_err(io::Error::other)?;
-    ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)
 }
 
 fn dial(node: &str) -> io::Result<Box<dyn Stream>> {

@@ -10,6 +10,7 @@ pub mod output;
 pub mod render;
 pub mod secret;
 pub mod status;
+mod tls;
 pub mod transfer;
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};

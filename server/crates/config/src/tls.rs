@@ -120,3 +120,44 @@ impl Settings {
         self.tls.is_for_admin || !self.tls_ports().main.is_empty()
     }
 }
+
+/// Why rustls has refused a certificate, if signing it again helps. rustls has only debug names for these errors.
+#[must_use]
+pub fn refusal_cause(error: &str) -> Option<&'static str> {
+    let causes = [
+        ("UnsupportedCertVersion", "has X.509 version 1"),
+        ("CaUsedAsEndEntity", "is that of an authority (CA:TRUE)"),
+        ("UnsupportedSignatureAlgorithm", "has an unsupported signature, such as SHA-1"),
+        ("not valid for any names", "has no subjectAltName"),
+    ];
+    causes.into_iter().find(|(name, _)| error.contains(name)).map(|(_, cause)| cause)
+}
+
+/// Advice that ends with a command, which signs the certificate in `file` again so that rustls accepts it. Without the
+/// file of an `authority` it is self-signed. Any `hosts` become its names. The command does not change `file`.
+#[must_use]
+pub fn signing_advice(file: &str, key: &str, authority: Option<&str>, hosts: &[&str]) -> String {
+    let (file, key) = (shell_word(file), shell_word(key));
+    let (note, signer) = match authority {
+        None => ("and let clients trust it".to_owned(), format!("-key {key}")),
+        Some(path) => {
+            let key = shell_word(&std::path::Path::new(path).with_extension("key").to_string_lossy());
+            (format!("if the authority's key is {key}"), format!("-CA {} -CAkey {key}", shell_word(path)))
+        }
+    };
+    let kind = |host: &str| if host.parse::<std::net::IpAddr>().is_ok() { "IP" } else { "DNS" };
+    let names = Vec::from_iter(hosts.iter().map(|host| format!("{}:{host}", kind(host)))).join(",");
+    let names = if hosts.is_empty() { names } else { format!(" -addext subjectAltName={}", shell_word(&names)) };
+    format!(
+        "Make a new one like this, {note}: openssl x509 -x509toreq -in {file} -key {key} -copy_extensions copy | \
+         openssl req -x509 -in /dev/stdin {signer} -days 365 -copy_extensions copy \
+         -addext basicConstraints=CA:FALSE{names} -out {file}.new"
+    )
+}
+
+/// Quotes a text for a shell, if it needs that.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-=:,".contains(&byte));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}

@@ -374,9 +374,7 @@ fn offset_from_role_reply(role: &Value) -> u64 {
 fn with_tls_hint(error: ClientError) -> TransferError {
     let text = error.to_string();
     let remedy = match () {
-        () if text.contains("CaUsedAsEndEntity") => {
-            "a server's certificate must not be an authority's: issue one with CA:FALSE"
-        }
+        () if text.contains("openssl") => return error.into(),
         () if text.contains("certificate") => "see --server-cacert, --server-sni and --server-cert",
         () if error.is_unreachable() && !text.contains("refused") => {
             "is the server frozen, or does only one side use TLS? A URL needs rediss:// for TLS, and --node needs --cacert"

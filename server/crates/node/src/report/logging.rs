@@ -141,7 +141,8 @@ impl IncidentLogger {
     /// Logs that a client's TLS handshake has failed.
     pub fn log_failed_tls_handshake(&self, client: SocketAddr, error: &io::Error) {
         if self.may_log(client.ip(), Incident::FailedHandshake) {
-            tracing::info!(%client, "a TLS handshake failed: {error}; further ones are not logged for a minute");
+            // The error comes last, because it may end with a command.
+            tracing::info!("further failures of {client} are not logged for a minute; a TLS handshake failed: {error}");
         }
     }
 

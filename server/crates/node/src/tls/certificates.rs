@@ -9,23 +9,26 @@ use pkcs8::{
         asn1::{AnyRef, GeneralizedTime, UtcTime},
     },
 };
-use rondache_config::tls::{CertUserField, ClientCertPolicy, TlsSettings, TlsVersions};
+use rondache_config::tls::{
+    CertUserField, ClientCertPolicy, TlsSettings, TlsVersions, refusal_cause, shell_word, signing_advice,
+};
 use rondache_system::clock;
 use tokio_rustls::rustls::{
     Error as RustlsError, RootCertStore, ServerConfig, SupportedProtocolVersion,
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::{
-        ClientCertVerifierBuilder, NoServerSessionStorage, ProducesTickets, VerifierBuilderError, WebPkiClientVerifier,
-    },
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    server::{NoServerSessionStorage, ProducesTickets, VerifierBuilderError, WebPkiClientVerifier},
+    sign::{CertifiedKey, SingleCertAndKey},
     version::{TLS12, TLS13},
 };
-use webpki::EndEntityCert;
+use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
-use super::ciphers;
+use super::{ciphers, verifier::ClientVerifier};
 
 /// The attribute CN of a certificate's subject.
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+/// The identifier of the extension subjectAltName, in DER.
+const SUBJECT_ALT_NAME: [u8; 5] = [6, 3, 85, 29, 17];
 
 /// Why TLS cannot be used with the current settings.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +61,13 @@ pub enum TlsError {
     /// The key does not belong to the certificate.
     #[error("tls-key-file is not the key of the certificate in tls-cert-file")]
     KeyCertificateMismatch,
+    /// rustls cannot sign with the key. The fields are the files of key and certificate.
+    #[error(
+        "{0}: the key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519. This makes a key and a self-signed \
+         certificate: openssl req -x509 -newkey rsa:2048 -noenc -days 365 -subj /CN=localhost -addext \
+         subjectAltName=DNS:localhost,IP:127.0.0.1 -addext basicConstraints=CA:FALSE -keyout {0}.new -out {1}.new"
+    )]
+    UnsupportedKey(String, String),
     /// A list selects no cipher suite.
     #[error("{0} names no supported cipher suite: all have ECDHE, and AES-GCM or ChaCha20")]
     NoCipher(&'static str),
@@ -77,18 +87,19 @@ pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig
     let provider = Arc::new(crypto_provider(settings)?);
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_protocol_versions(&versions(settings.versions))?;
+    let key = provider.key_provider.load_private_key(key);
+    let key =
+        key.map_err(|_| TlsError::UnsupportedKey(shell_word(&settings.key_file), shell_word(&settings.cert_file)))?;
     let builder = match settings.client_certificates {
         ClientCertPolicy::Ignored => builder.with_no_client_auth(),
-        ClientCertPolicy::Required => {
-            builder.with_client_cert_verifier(client_cert_verifier(settings, provider)?.build()?)
-        }
-        ClientCertPolicy::Optional => builder
-            .with_client_cert_verifier(client_cert_verifier(settings, provider)?.allow_unauthenticated().build()?),
+        _ => builder.with_client_cert_verifier(Arc::new(client_cert_verifier(settings, provider)?)),
     };
-    let mut config = builder.with_single_cert(chain, key).map_err(|error| match error {
-        RustlsError::InconsistentKeys(_) => TlsError::KeyCertificateMismatch,
-        other => other.into(),
-    })?;
+    // rustls would compare the keys only for certificates that it accepts itself. That choice is up to the clients.
+    let certified = certificate_field(&chain[0], Field::PublicKey);
+    if key.public_key().is_some_and(|public| der_contents(&public).next() != certified) {
+        return Err(TlsError::KeyCertificateMismatch);
+    }
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
     // Store no TLS sessions on the server. Clients resume with tickets, which only this configuration can decrypt. So a
     // client cannot resume its session after its CA has been removed.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -152,12 +163,53 @@ pub(super) fn earliest_expiry_s(settings: &TlsSettings) -> Option<u64> {
     load_certificates(&settings.cert_file).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
 }
 
-/// Parses a certificate's expiry time. The validity is the third sequence in the signed part of a certificate (RFC
-/// 5280, section 4.1).
-fn not_after_s(certificate: &[u8]) -> Option<u64> {
+/// If rustls refuses the node's certificate whatever it trusts: the cause and the remedy.
+pub(super) fn own_certificate_warning(settings: &TlsSettings, advertised: &str) -> Option<String> {
+    let (file, certificate) = (&settings.cert_file, load_certificates(&settings.cert_file).ok()?.swap_remove(0));
+    let verdict = EndEntityCert::try_from(&certificate).and_then(|it| {
+        it.verify_for_usage(&[], &[], &[], UnixTime::now(), KeyUsage::server_auth(), None, None).map(drop)
+    });
+    let lacks_names = !certificate.windows(SUBJECT_ALT_NAME.len()).any(|bytes| bytes == SUBJECT_ALT_NAME);
+    let cause = refusal_cause(&verdict.err()?.to_string()).or(lacks_names.then_some("has no subjectAltName"))?;
+    let subject = certificate_field(&certificate, Field::Subject)?;
+    let signer = (certificate_field(&certificate, Field::Issuer)? != subject).then(|| authority(settings));
+    let name = common_name(subject).unwrap_or_default();
+    let mut hosts = vec![advertised, &name, "localhost", "127.0.0.1"];
+    hosts.retain(|host| lacks_names && ServerName::try_from(host.trim_start_matches("*.")).is_ok());
+    hosts.dedup();
+    let advice = signing_advice(file, &settings.key_file, signer, &hosts);
+    Some(format!("{file}: the certificate {cause}, so strict clients refuse it, such as those in Rust. {advice}"))
+}
+
+/// Adds cause and remedy to the error of a handshake, if the client's certificate needs to be signed again.
+pub fn explain_handshake_error(error: io::Error, settings: &TlsSettings) -> io::Error {
+    let Some(cause) = refusal_cause(&error.to_string()) else { return error };
+    let advice = signing_advice("client.crt", "client.key", Some(authority(settings)), &[]);
+    io::Error::other(format!(
+        "the client's certificate {cause}. Copy it to client.crt, and its key to client.key. {advice}"
+    ))
+}
+
+fn authority(settings: &TlsSettings) -> &str {
+    if settings.ca_cert_file.is_empty() { "ca.crt" } else { &settings.ca_cert_file }
+}
+
+/// The positions of the sequences in the signed part of a certificate of any version (RFC 5280, section 4.1).
+#[derive(Clone, Copy)]
+enum Field {
+    Issuer = 1,
+    Validity,
+    Subject,
+    PublicKey,
+}
+
+fn certificate_field(certificate: &[u8], field: Field) -> Option<&[u8]> {
     let signed = der_contents(der_contents(certificate).next()?).next()?;
-    let validity = der_values(signed).filter(|value| value.tag() == Tag::Sequence).nth(2)?;
-    let not_after = der_values(validity.value()).nth(1)?;
+    der_values(signed).filter(|value| value.tag() == Tag::Sequence).nth(field as usize).map(AnyRef::value)
+}
+
+fn not_after_s(certificate: &[u8]) -> Option<u64> {
+    let not_after = der_values(certificate_field(certificate, Field::Validity)?).nth(1)?;
     let short = not_after.decode_as().map(|time: UtcTime| time.to_unix_duration());
     let time = short.or_else(|_| not_after.decode_as().map(|time: GeneralizedTime| time.to_unix_duration()));
     time.ok().map(|time| time.as_secs())
@@ -192,13 +244,13 @@ fn versions(versions: TlsVersions) -> Vec<&'static SupportedProtocolVersion> {
 }
 
 /// Accepts clients whose certificates one of the authorities has signed.
-fn client_cert_verifier(
-    settings: &TlsSettings,
-    provider: Arc<CryptoProvider>,
-) -> Result<ClientCertVerifierBuilder, TlsError> {
+fn client_cert_verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<ClientVerifier, TlsError> {
     let mut authorities = Vec::new();
     if !settings.ca_cert_file.is_empty() {
         authorities.append(&mut load_certificates(&settings.ca_cert_file)?);
+        if authorities.iter().any(|authority| anchor_from_trusted_cert(authority).is_err()) {
+            return Err(TlsError::Content { path: settings.ca_cert_file.clone(), problem: "a certificate is damaged" });
+        }
     }
     for path in files_in(&settings.ca_cert_dir)? {
         // Skip files that are not certificates.
@@ -208,10 +260,12 @@ fn client_cert_verifier(
         return Err(TlsError::NoAuthority);
     }
     let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(authority)?;
+    roots.add_parsable_certificates(authorities.iter().cloned());
+    let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+    if settings.client_certificates == ClientCertPolicy::Optional {
+        builder = builder.allow_unauthenticated();
     }
-    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider))
+    Ok(ClientVerifier { usual: builder.build()?, authorities })
 }
 
 /// The paths of a directory's files, in a fixed order. An empty path stands for no directory.

@@ -65,6 +65,9 @@ impl LoadedTlsConfig {
         // Fingerprint the files before reading them. A file that changes in between is then reloaded at the next check.
         let source = TlsSourceState::capture(&settings.tls);
         let config = Arc::new(certificates::build_server_config(&settings.tls)?);
+        if let Some(warning) = certificates::own_certificate_warning(&settings.tls, &settings.cluster.advertise) {
+            tracing::warn!("{warning}");
+        }
         Ok(Some(Self { config, expiry_s: certificates::earliest_expiry_s(&settings.tls), source }))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use rondache_node::tls::certificates::user_names_in_certificate;
+use rondache_node::tls::certificates::{explain_handshake_error, user_names_in_certificate};
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::Connection;
@@ -31,7 +31,7 @@ impl Connection {
         let client = &self.session.client;
         let error = match outcome {
             Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(error),
+            Ok(Err(error)) => Some(explain_handshake_error(error, &self.node.settings.load().tls)),
             Err(_) => Some(io::ErrorKind::TimedOut.into()),
         };
         if let Some(error) = error {
