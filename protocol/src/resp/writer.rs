@@ -45,7 +45,7 @@ pub struct ReplyWriter<'a> {
     buf: &'a mut Vec<u8>,
     version: RespVersion,
     len_max: usize,
-    /// Computes a higher limit that replaces `len_max`. It is expensive, so it is called only if `len_max` is exceeded.
+    /// May raise `len_max`. It is expensive, so it is called only if `len_max` is exceeded.
     higher: Option<&'a dyn ReplyLimit>,
     is_cut: bool,
 }
@@ -54,6 +54,8 @@ pub struct ReplyWriter<'a> {
 pub trait ReplyLimit: std::fmt::Debug {
     /// The largest length of the buffer, in bytes.
     fn len_max(&self) -> usize;
+    /// Whether there is memory now for a buffer of `len` bytes. Called again and again while a reply grows.
+    fn has_memory_for(&self, len: usize) -> bool;
 }
 
 /// An aggregate whose length is not known yet; see [`ReplyWriter::begin_aggregate`].
@@ -70,7 +72,7 @@ impl<'a> ReplyWriter<'a> {
         Self { buf, version, len_max: usize::MAX, higher: None, is_cut: false }
     }
 
-    /// Limits the buffer to `len_max` bytes. If that is exceeded, `higher` may raise the limit once. The string that
+    /// Limits the buffer to `len_max` bytes. If that is exceeded, `higher` may raise the limit. The string that
     /// crosses the limit is still written. Later strings and arrays are left out, and the caller must discard the
     /// reply: see [`is_truncated`](Self::is_truncated).
     #[inline]
@@ -85,10 +87,21 @@ impl<'a> ReplyWriter<'a> {
         self.buf.len().saturating_add(len) <= self.len_max || self.raise_limit(len)
     }
 
+    /// As [`has_room_for`](Self::has_room_for), for one string. It may cross the limit if there is memory for it.
+    pub fn has_memory_for(&mut self, len: usize) -> bool {
+        let wanted = self.buf.len().saturating_add(len);
+        self.is_cut |= wanted > self.len_max && self.higher.is_some_and(|higher| !higher.has_memory_for(wanted));
+        !self.is_cut
+    }
+
     #[cold]
     fn raise_limit(&mut self, len: usize) -> bool {
-        self.len_max = self.higher.take().map_or(self.len_max, ReplyLimit::len_max);
-        self.is_cut |= self.buf.len().saturating_add(len) > self.len_max;
+        const STEP_BYTES: usize = 256 * 1024;
+        let wanted = self.buf.len().saturating_add(len);
+        if let Some(higher) = self.higher.filter(|higher| !self.is_cut && higher.has_memory_for(wanted)) {
+            self.len_max = higher.len_max().min(wanted.saturating_add(STEP_BYTES));
+        }
+        self.is_cut |= wanted > self.len_max;
         !self.is_cut
     }
 

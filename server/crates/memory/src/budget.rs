@@ -15,9 +15,12 @@
 //! A value is copied several times on its way to an owner and a replica, and no node may wait for another node's
 //! budget. So in a container the entry node refuses a value whose copies would not fit.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    cell::Cell,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use rondache_config::settings::Settings;
@@ -182,6 +185,12 @@ impl Memory {
         }
     }
 
+    /// Whether a buffer of `len` bytes of replies may not grow.
+    #[inline]
+    pub fn is_reply_full(&self, len: usize) -> bool {
+        len > SMALL_BUFFER_BYTES_MAX && (len > self.len_max() || !self.has_memory_for(len))
+    }
+
     /// Whether the running batch has allocated more than `buffer_len_max`.
     pub fn is_batch_too_large(&self) -> bool {
         self.meters.unpublished_growth_bytes() as usize > self.buffer_len_max()
@@ -226,10 +235,26 @@ impl ReplyLimit for Memory {
         // `data_bytes` does not include the reply that is being built, because the meters do not yet count this batch's
         // allocations. So a growing reply cannot raise its own limit.
         let data_bytes = self.meters.sum().dataset_bytes();
-        let bytes = match self.client_bytes_max.load(Relaxed) {
-            0 => data_bytes,
-            client_bytes_max => data_bytes.min(client_bytes_max),
+        let clients = Some(self.client_bytes_max.load(Relaxed)).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+        let in_container = match self.buffer_len_max() {
+            usize::MAX => usize::MAX,
+            // An error is better than a reply for which `maxmemory-clients` closes the connection.
+            len_max => len_max.min(((clients - clients / 16) as usize).max(MEDIUM_REQUEST_BYTES_MAX)),
         };
-        (REPLY_BYTES_BEYOND_DATASET_MAX + bytes as usize).min(self.buffer_len_max())
+        (REPLY_BYTES_BEYOND_DATASET_MAX + data_bytes.min(clients) as usize).min(in_container)
+    }
+
+    /// Measures the process, which also has the replies of other workers and the memory of scripts. Up to two more
+    /// copies of a reply are made before it is sent.
+    fn has_memory_for(&self, len: usize) -> bool {
+        thread_local! {
+            /// The length in MiB that was last admitted. So a transaction does not measure for each of its commands.
+            static ADMITTED_MIB: Cell<usize> = const { Cell::new(0) };
+        }
+        let is_admitted = len <= MEDIUM_REQUEST_BYTES_MAX
+            || ADMITTED_MIB.get() == len >> 20
+            || self.has_container_room_for(len.saturating_mul(2));
+        ADMITTED_MIB.set(if is_admitted { len >> 20 } else { 0 });
+        is_admitted
     }
 }

@@ -213,20 +213,11 @@ impl Memory {
         bytes_max != 0 && self.client_bytes() > bytes_max
     }
 
-    /// Returns a size-limited writer for a command's reply. `is_repeatable`: the command is a read outside a
-    /// transaction or script, so the client can send it again if the reply is refused as too large.
-    ///
-    /// The reply of any other command may hold the last copy of data that the command has removed. So it may take up to
-    /// `REPLY_BYTES_BEYOND_DATASET_MAX`, even in a nearly full container.
+    /// Returns a size-limited writer for a command's reply. `may_remove`: the reply may hold the last copy of data that
+    /// the command has removed. It may then take `REPLY_BYTES_BEYOND_DATASET_MAX`, even in a nearly full container.
     #[inline]
-    pub fn reply_writer<'a>(
-        &'a self,
-        out: &'a mut Vec<u8>,
-        version: RespVersion,
-        is_repeatable: bool,
-    ) -> ReplyWriter<'a> {
-        let allowed =
-            if is_repeatable { budget::SMALL_BUFFER_BYTES_MAX } else { budget::REPLY_BYTES_BEYOND_DATASET_MAX };
+    pub fn reply_writer<'a>(&'a self, out: &'a mut Vec<u8>, version: RespVersion, may_remove: bool) -> ReplyWriter<'a> {
+        let allowed = if may_remove { budget::REPLY_BYTES_BEYOND_DATASET_MAX } else { budget::SMALL_BUFFER_BYTES_MAX };
         ReplyWriter::new(out, version).with_len_limit(allowed, Some(self))
     }
 

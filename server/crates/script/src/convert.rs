@@ -220,7 +220,13 @@ impl ResultWriter<'_, '_> {
             return Err(ResultWriteError::TooLarge);
         }
         match value {
-            Value::String(text) => self.reply.bulk(&text.as_bytes()),
+            Value::String(text) => {
+                let bytes = text.as_bytes();
+                self.reply
+                    .has_memory_for(bytes.len())
+                    .then(|| self.reply.bulk(&bytes))
+                    .ok_or(ResultWriteError::TooLarge)?;
+            }
             Value::Integer(number) => self.reply.integer(*number),
             // Rounds towards zero, as Redis does.
             Value::Number(number) => self.reply.integer(*number as i64),

@@ -496,13 +496,17 @@ impl<'e, 's> Executor<'e, 's> {
     ) -> (CommandResult, Option<BlockSpec>) {
         self.ks.select_db(session.db);
         let bytes_before = self.reply_bytes(out);
-        let is_repeatable = command.spec.flags.contains(Flags::READONLY) && !waiting.is_in_transaction_or_script();
+        let may_remove = command.spec.flags.contains(Flags::WRITE)
+            && !(waiting == BlockingContext::Never && self.node.memory.is_reply_full(out.len()));
         // Fail an unblocked read if replies already use too much memory: one write can unblock thousands of readers.
-        if waiting == BlockingContext::Served && is_repeatable && self.node.memory.is_batch_too_large() {
+        if waiting == BlockingContext::Served
+            && command.spec.flags.contains(Flags::READONLY)
+            && self.node.memory.is_batch_too_large()
+        {
             return (Err(CommandError::ReplyTooLarge), None);
         }
         let mut ctx = Ctx {
-            reply: self.node.memory.reply_writer(out, session.resp, is_repeatable),
+            reply: self.node.memory.reply_writer(out, session.resp, may_remove),
             strings: StringReplyWriter(if waiting == BlockingContext::Arriving {
                 self.long.as_deref_mut()
             } else {
@@ -559,15 +563,19 @@ impl<'e, 's> Executor<'e, 's> {
     }
 
     /// Executes a queued command of a transaction. Its shards are already locked.
+    ///
+    /// `has_overflowed` is set once the transaction's replies are too large. Commands that remove data then do not run,
+    /// because the client may never see that data: `LRANGE queue 0 -1`, `DEL queue`.
     pub(super) fn run_queued(
         &mut self,
         session: &mut Session,
         command: &Command,
-        index: u16,
         args: &Args<'_>,
+        has_overflowed: &mut bool,
         out: &mut Vec<u8>,
     ) {
-        let reply_from = out.len();
+        let (reply_from, index) = (out.len(), command.index);
+        *has_overflowed = *has_overflowed || self.node.memory.is_reply_full(reply_from);
         if self.node.needs_command_checks() {
             self.node.monitor_command(session, command.spec, args);
         }
@@ -576,6 +584,11 @@ impl<'e, 's> Executor<'e, 's> {
         self.ks.begin_command(CommandContext { touch: !session.modes.no_touch, ..*self.ks.command_context() });
         let result = self.node.check_transaction_memory(self.ks, command.spec.flags);
         let result = result.and_then(|()| {
+            if *has_overflowed && removes_data(command.spec, args) {
+                return Err(CommandError::coded(
+                    "ERR not executed, because the reply exceeds the maximum allowed size",
+                ));
+            }
             self.call_handler(session, command, args, HashedKeys::default(), BlockingContext::Never, out).0
         });
         self.stats.count_call(table::counter_index_of(index, command.spec, args));
@@ -583,6 +596,8 @@ impl<'e, 's> Executor<'e, 's> {
             out.truncate(reply_from);
             self.stats.count_failure(index, &error);
             self.reply_writer(session, out).error(error.to_string());
+        } else if let Some([b'-', error @ ..]) = out.get(reply_from..) {
+            *has_overflowed |= error.starts_with(CommandError::ReplyTooLarge.to_string().as_bytes());
         }
     }
 
@@ -760,6 +775,12 @@ impl<'e, 's> Executor<'e, 's> {
             settings.reply_log,
         );
     }
+}
+
+#[cold]
+fn removes_data(spec: &CommandSpec, args: &Args<'_>) -> bool {
+    let keys = command::keys_of(spec, args.len(), |index| args.get(index)).unwrap_or_default();
+    keys.iter().any(|key| key.access.contains(command::KeyAccess::DELETE))
 }
 
 /// Whether a replica may execute the command: any read, except those over all keys (they skip replicated slots) and

@@ -223,13 +223,14 @@ impl Executor<'_, '_> {
         // the transaction itself causes go after it. To tell the two apart, run the leading unsubscribe commands, and
         // then note how many messages have arrived so far (`earlier_messages`).
         let (leading, rest) = commands.split_at(commands.iter().take_while(|queued| queued.unsubscribes()).count());
+        let mut has_overflowed = false;
         for queued in leading {
-            self.run_queued(session, queued.command, queued.index, &queued.args, out);
+            self.run_queued(session, queued.command, &queued.args, &mut has_overflowed, out);
         }
         let earlier_messages =
             commands.iter().any(QueuedCommand::unsubscribes).then(|| session.client.mailbox.received_count());
         for queued in rest {
-            self.run_queued(session, queued.command, queued.index, &queued.args, out);
+            self.run_queued(session, queued.command, &queued.args, &mut has_overflowed, out);
         }
         // Insert the earlier messages before the reply, unless CLIENT REPLY would discard them along with the reply.
         if let Some(received) = earlier_messages

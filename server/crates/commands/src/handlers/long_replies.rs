@@ -85,6 +85,9 @@ impl StringReplyWriter<'_> {
 
     #[inline(never)]
     fn write_long_string(&mut self, reply: &mut ReplyWriter<'_>, string: &SharedString) {
+        if self.0.is_none() && !reply.has_memory_for(string.len()) {
+            return;
+        }
         reply.bulk_header(string.len());
         match &mut self.0 {
             Some(replies) => replies.push(reply.len(), string),

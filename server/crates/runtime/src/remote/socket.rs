@@ -11,7 +11,7 @@ use std::{
 };
 
 use rondache_commands::executor::room::evict_in_steps;
-use rondache_memory::budget::InFlightCharge;
+use rondache_memory::budget::{InFlightCharge, MEDIUM_REQUEST_BYTES_MAX};
 use rondache_node::Node;
 use rondache_peers::{
     bus::{
@@ -163,6 +163,9 @@ pub fn handle_owner_frame(
     now: Instant,
 ) -> io::Result<()> {
     match frame.kind {
+        kind::REPLY if frame.payload.len() > MEDIUM_REQUEST_BYTES_MAX => {
+            links.on_large_reply_frame(&node.memory, peer, frame.payload, now).map_err(io::Error::other)
+        }
         kind::REPLY => links.on_reply_frame(peer, frame.payload, now).map_err(io::Error::other),
         kind::WRITTEN => links.on_write_positions_frame(frame.payload).map_err(io::Error::other),
         kind::REWRITTEN => links.on_rewritten_request_frame(peer, frame.payload).map_err(io::Error::other),

@@ -18,11 +18,12 @@ use std::{
 
 use mlua::{Function, Value};
 use rondache_acl::user::User;
+use rondache_memory::{Memory, budget::SMALL_BUFFER_BYTES_MAX};
 use rondache_node::Node;
 use rondache_peers::{catalog, obstacles::ObstacleCause};
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
-    resp::writer::{ReplyWriter, RespVersion},
+    resp::writer::{ReplyLimit, ReplyWriter, RespVersion},
 };
 use rondache_request::{
     args::Args,
@@ -442,20 +443,16 @@ impl ScriptRun<'_, '_, '_> {
     }
 
     fn write_return_value(&mut self, engine: &Engine, value: &Value) -> Option<(Vec<u8>, bool)> {
-        let mut out = Vec::new();
-        let (node, reads) = (self.ctx.node, self.resp);
-        // Check the reply size limit first: in a transaction, earlier replies may already have used it up.
-        let has_room = self.ctx.reply.has_room_for(0);
+        let (node, reads, mut out) = (self.ctx.node, self.resp, std::mem::take(self.ctx.reply.buf()));
         let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version(), false);
         let mut goes_on = || self.check_interrupt() == ScriptControl::GoOn;
         let mut writer =
             ResultWriter { names: &engine.names, reply: &mut reply, reads, goes_on: &mut goes_on, written: 0 };
-        let written = if has_room { writer.write(value, 0) } else { Err(ResultWriteError::TooLarge) };
+        let written = writer.write(value, 0);
+        let written = if reply.is_truncated() { Err(ResultWriteError::TooLarge) } else { written };
+        *self.ctx.reply.buf() = out;
         let text = match (written, self.stop) {
-            (Ok(()), _) => {
-                self.ctx.reply.raw(&out);
-                return None;
-            }
+            (Ok(()), _) => return None,
             (_, Some(stop)) => return Some((self.stop_error_text(stop), false)),
             (Err(ResultWriteError::TooLarge), None) => CommandError::ReplyTooLarge.to_string(),
             (Err(ResultWriteError::Stopped), None) => "ERR the script was ended".to_owned(),
@@ -680,6 +677,23 @@ const CROSS_SLOT_ERROR: &str = "CROSSSLOT A script in a cluster can only use key
 const NO_DECLARED_KEYS_ERROR: &str = "ERR A script in a cluster can only use keys of the slot that its declared keys are in, and it declares none. Declare \
                           them, or use a whole database (by default 8 to 15)";
 
+/// Limits the reply of a `redis.call` to what the interpreter and the container have room for.
+#[derive(Debug)]
+struct CallReplyLimit<'m> {
+    memory: &'m Memory,
+    len_max: usize,
+}
+
+impl ReplyLimit for CallReplyLimit<'_> {
+    fn len_max(&self) -> usize {
+        self.len_max
+    }
+
+    fn has_memory_for(&self, len: usize) -> bool {
+        self.memory.has_memory_for(len)
+    }
+}
+
 impl Host for ScriptRun<'_, '_, '_> {
     fn call(&mut self, args: &Args<'_>, reply: &mut Vec<u8>, len_max: usize) {
         let outcome = match self.stop {
@@ -760,11 +774,14 @@ impl ScriptRun<'_, '_, '_> {
             reply.extend_from_slice(time);
             return Ok(());
         }
+        let limit = CallReplyLimit { memory: &self.ctx.node.memory, len_max };
+        let may_remove = command.spec.flags.contains(Flags::WRITE);
+        let allowed = if may_remove { len_max } else { len_max.min(SMALL_BUFFER_BYTES_MAX) };
         self.ctx.run_from_script(
             command,
             args,
             hashed,
-            ReplyWriter::new(reply, self.resp).with_len_limit(len_max, None),
+            ReplyWriter::new(reply, self.resp).with_len_limit(allowed, Some(&limit)),
         )?;
         if is_time {
             self.time = Some(reply.clone());
