@@ -413,7 +413,7 @@ impl Advice {
             keys_never_read: family.keys_never_read,
             stampedes: family.stampedes,
             causes: MissCauses::from_families([family].into_iter()),
-            is_shielded: reader.rules.protecting_rule(prefix.as_bytes()).is_some(),
+            is_shielded: reader.rules.protecting_rule(0, prefix.as_bytes()).is_some(),
         };
         self.families = merged.iter().map(family).filter(|it| it.name == "*" || (reader.may_see)(&it.name)).collect();
         self.hidden_families = merged.len() - self.families.len();

@@ -58,7 +58,7 @@ fn warning(avalanche: &Avalanche, is_early: bool, now_ms: u64) -> Recommendation
 /// one before. `has_exempt_keys`: a rule for the prefix would also cover sessions or the like.
 pub(crate) fn advise(avalanche: &Avalanche, has_exempt_keys: bool, context: &ReportContext<'_>) -> Vec<Recommendation> {
     let (prefix, keys, ttl_s) = (&avalanche.prefix, avalanche.keys as f64, avalanche.ttl_ms as f64 / 1000.0);
-    let rule = context.rules.protecting_rule(prefix.as_bytes()).map(|rule| rule.options);
+    let rule = context.rules.protecting_rule(0, prefix.as_bytes()).map(|rule| rule.options);
     let mut advice = vec![warning(avalanche, rule.is_some() && avalanche.can_load_early, context.now_ms)];
     let wanted_s = MARGIN * keys / LOADS_PER_S_MIN.min(avalanche.loads_per_s as f64 / 2.0);
     let peak_over = |span_s: f64| (MARGIN * (keys / span_s + avalanche.other_loads_per_s)).max(PROMISE_MIN);

@@ -325,9 +325,9 @@ impl Settings {
         if self.shield.is_empty() && self.ttl_jitter_keys.is_empty() && self.keep.is_empty() {
             return None;
         }
-        let rule = self.shield.matching_rule(key);
+        let rule = self.shield.applying_rule(db, key);
         let outranks_rule = |len: usize| rule.is_none_or(|rule| rule.prefix.len() < len);
-        if self.keep.prefix_len(db, key).is_some_and(|len| outranks_rule(len.max(1))) {
+        if rule.is_none() && self.keep.has(db, key) {
             return Some(0);
         }
         match self.ttl_jitter_keys.matching_rule(key).filter(|named| outranks_rule(named.prefix.len())) {

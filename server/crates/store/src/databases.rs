@@ -287,10 +287,8 @@ fn has_entry(shard: &Shard, db: usize, key: &[u8]) -> bool {
 
 /// Whether a key is in a database of this shard and has not expired.
 fn has_unexpired_key(shard: &Shard, db: usize, key: &[u8], rules: Option<&Rules>, now_ms: u64) -> bool {
-    shard.db(db).is_some_and(|db| {
-        let place = db.table.find(db.table.hash(key), key);
-        place.is_some_and(|place| removal_time_ms(rules, db.table.entry(place)).is_none_or(|end_ms| end_ms > now_ms))
-    })
+    let entry = shard.db(db).and_then(|content| content.get(key));
+    entry.is_some_and(|entry| removal_time_ms(rules, db, entry).is_none_or(|end_ms| end_ms > now_ms))
 }
 
 impl Shard {

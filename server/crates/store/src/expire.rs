@@ -136,7 +136,7 @@ impl Sweeper {
                     return;
                 }
                 let has_expired = entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
-                match if has_expired { removal_time_ms(rules, entry) } else { entry.deadline_ms() } {
+                match if has_expired { removal_time_ms(rules, db, entry) } else { entry.deadline_ms() } {
                     Some(deadline_ms) if deadline_ms <= now_ms => {
                         due.extend_from_slice(entry.key());
                         due_lens.push(entry.key().len());

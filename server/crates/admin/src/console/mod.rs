@@ -269,6 +269,6 @@ async fn serve_key_lookup(
         "replicas": Vec::from_iter(range.into_iter().flat_map(|range| &range.replicas).filter_map(name_of)),
         "exists": found.is_some(), "type": found.as_ref().map(|key| &key.kind),
         "ttl_ms": found.as_ref().and_then(|key| key.ttl_ms), "bytes": found.as_ref().map(|key| key.bytes),
-        "rule": settings.shield.matching_rule(&name).map(|rule| String::from_utf8_lossy(&rule.prefix)),
+        "rule": settings.shield.applying_rule(db, &name).map(|rule| String::from_utf8_lossy(&rule.prefix)),
     })))
 }

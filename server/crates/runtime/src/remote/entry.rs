@@ -512,7 +512,8 @@ fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, request_o
     spec.can_share_reply()
         && request_options.client == 0
         && request_options.user == 0
-        && (request_options.reader == 0 || settings.shield.protecting_rule(args.get(1)).is_none())
+        && (request_options.reader == 0
+            || settings.shield.protecting_rule(request_options.db.into(), args.get(1)).is_none())
 }
 
 /// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.
@@ -530,7 +531,11 @@ fn with_shield_reader(
     let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
     let patience = match reader.patience {
         LoadWaitMode::None => LoadWaitMode::None,
-        _ if !keys.any(|key| executor.settings.shield.protecting_rule(key).is_some()) => LoadWaitMode::None,
+        _ if !keys
+            .any(|key| executor.settings.shield.protecting_rule(executor.ks.command_context().db, key).is_some()) =>
+        {
+            LoadWaitMode::None
+        }
         // Let the read block at the owner only if it is alone in its batch. Otherwise this node polls by retrying it.
         LoadWaitMode::Blocks if new_request.at == 0 && remote.is_empty() => LoadWaitMode::Blocks,
         _ => LoadWaitMode::Retries,

@@ -132,12 +132,12 @@ impl<'s> Keyspace<'s> {
     }
 
     fn rule_of(&self, key: &Key<'_>) -> Option<&'s Rule> {
-        self.options.rules?.protecting_rule(key.bytes)
+        self.options.rules?.protecting_rule(self.command_context.db, key.bytes)
     }
 
     /// The rule that applies to a FETCH of the key. A key without a rule gets the default one.
     fn rule_of_fetched(&self, key: &Key<'_>) -> Option<&'s Rule> {
-        Some(self.options.rules?.rule_for_fetch(key.bytes))
+        Some(self.options.rules?.rule_for_fetch(self.command_context.db, key.bytes))
     }
 
     pub(super) fn wrapping_now(&self) -> WrappingTime {
@@ -174,7 +174,8 @@ impl<'s> Keyspace<'s> {
     /// Whether an entry is past both its TTL and its rule's `STALE` period.
     #[cold]
     pub(super) fn is_past_stale_period(&self, entry: EntryRef<'_>) -> bool {
-        removal_time_ms(self.options.rules, entry).is_some_and(|end_ms| end_ms <= self.now_ms())
+        removal_time_ms(self.options.rules, self.command_context.db, entry)
+            .is_some_and(|end_ms| end_ms <= self.now_ms())
     }
 
     /// Whether the key is past its TTL, but still within its rule's `STALE` period.
@@ -665,10 +666,10 @@ impl Store {
 }
 
 /// When an entry is removed (Unix time in ms): at its deadline, or `STALE` later. `None`: never.
-pub(crate) fn removal_time_ms(rules: Option<&Rules>, entry: EntryRef<'_>) -> Option<u64> {
+pub(crate) fn removal_time_ms(rules: Option<&Rules>, db: usize, entry: EntryRef<'_>) -> Option<u64> {
     let deadline_ms = entry.deadline_ms()?;
     let may_be_stale =
         !entry.marks().intersects(Marks::NEVER_DUE | Marks::IN_DOUBT) && entry.value().as_string().is_some();
-    let rule = rules.filter(|_| may_be_stale).and_then(|rules| rules.protecting_rule(entry.key()));
+    let rule = rules.filter(|_| may_be_stale).and_then(|rules| rules.protecting_rule(db, entry.key()));
     Some(deadline_ms.saturating_add(rule.map_or(0, |rule| rule.options.stale_ms.into())))
 }

@@ -64,7 +64,7 @@ impl Store {
                 return;
             }
             let can_load_early = entry.marks().is_empty() && entry.value().as_string().is_some();
-            let rule = rules.protecting_rule(entry.key()).filter(|_| can_load_early);
+            let rule = rules.protecting_rule(db, entry.key()).filter(|_| can_load_early);
             let due_ms = deadline_ms.saturating_sub(rule.map_or(0, |rule| rule.early_ms(hash)));
             let written_ms = age_ms((deadline_ms as u32).wrapping_sub(key.ttl_ms));
             let idle_ms = key.read_ms.map(age_ms).filter(|ms| ms + RENEWAL_MS_MAX < written_ms.min(KEY_IDLE_MS_MAX));
@@ -79,7 +79,9 @@ impl Store {
             let keys = keys.iter().map(|(key, _)| *key).filter(|key| key.due_ms > now_ms);
             let prefix = self.sampler.state.lock().families.prefix(family).to_owned();
             Expirations {
-                has_load_limit: rules.protecting_rule(prefix.as_bytes()).is_some_and(|rule| rule.options.loads_max > 0),
+                has_load_limit: rules
+                    .protecting_rule(0, prefix.as_bytes())
+                    .is_some_and(|rule| rule.options.loads_max > 0),
                 has_exempt_keys,
                 prefix,
                 weight,

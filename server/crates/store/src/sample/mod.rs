@@ -281,7 +281,7 @@ impl Keyspace<'_> {
     }
 
     fn is_protected(&self, key: &Key<'_>) -> bool {
-        self.options.rules.is_some_and(|rules| rules.protecting_rule(key.bytes).is_some())
+        self.options.rules.is_some_and(|rules| rules.protecting_rule(self.command_context.db, key.bytes).is_some())
     }
 
     #[inline(never)]

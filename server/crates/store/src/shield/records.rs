@@ -216,7 +216,7 @@ mod tests {
         let name = record_id(0, &Key::new(Default::default(), name.as_bytes(), 7));
         loads.get_or_add(
             name,
-            Rules::default().rule_for_fetch(b""),
+            Rules::default().rule_for_fetch(0, b""),
             LoadRecord::default,
             WrappingTime::from_unix_ms(ms),
         )

@@ -6,6 +6,7 @@ use super::{
     load::{DELETE_TO_COMMIT_GRACE_MS, WrappingTime},
     tally::{LoadPercentiles, Report, RuleStats},
 };
+use crate::options::EvictionExemptions;
 
 /// The longest `LEASE`.
 pub const LEASE_MS_MAX: u32 = 60_000;
@@ -168,13 +169,15 @@ pub struct Rules {
     due_window_ms: u64,
     /// The default rule for FETCH of keys that match no other rule.
     fallback: Rule,
+    /// A copy of the setting `keep`, which acts as the rule `LEASE 0 JITTER 0`.
+    pub keep: EvictionExemptions,
 }
 
 impl Default for Rules {
     fn default() -> Self {
         let options = Options { early_ms: 0, ..Options::default() };
         let fallback = Rule { prefix: Box::default(), options, tally: Arc::default(), parent: None };
-        Self { rules: Vec::new(), due_window_ms: 0, fallback }
+        Self { rules: Vec::new(), due_window_ms: 0, fallback, keep: EvictionExemptions::default() }
     }
 }
 
@@ -203,7 +206,7 @@ impl Rules {
             Options { early_ms, .. } => early_ms.max(1),
         };
         let due_window_ms = rules.iter().map(due_window_ms).max().unwrap_or(0).into();
-        Self { rules, due_window_ms, fallback: before.fallback.clone() }
+        Self { rules, due_window_ms, fallback: before.fallback.clone(), keep: before.keep.clone() }
     }
 
     /// A key with more TTL left than this (ms) is not due under any rule.
@@ -220,18 +223,28 @@ impl Rules {
         self.rules.get(longest_match(&self.rules, key)?)
     }
 
-    /// The rule with the longest prefix of the key. `None` if there is none, or if its `LEASE 0` turns the shield off.
+    /// The rule that applies to a key. A kept key has one only if the rule's prefix is not empty, and at least as long
+    /// as that in `keep`.
     #[inline]
     #[must_use]
-    pub fn protecting_rule(&self, key: &[u8]) -> Option<&Rule> {
-        self.matching_rule(key).filter(|rule| rule.options.lease_ms != Some(0))
+    pub fn applying_rule(&self, db: usize, key: &[u8]) -> Option<&Rule> {
+        let overrides_keep =
+            |rule: &Rule| self.keep.prefix_len(db, key).is_none_or(|len| rule.prefix.len() >= len.max(1));
+        self.matching_rule(key).filter(|rule| self.keep.is_empty() || overrides_keep(rule))
+    }
+
+    /// The rule that applies to a key. `None` if there is none, or if its `LEASE 0` turns the shield off.
+    #[inline]
+    #[must_use]
+    pub fn protecting_rule(&self, db: usize, key: &[u8]) -> Option<&Rule> {
+        self.applying_rule(db, key).filter(|rule| rule.options.lease_ms != Some(0))
     }
 
     /// The rule for a FETCH of the key: the rule that protects it, or else the default rule.
     #[inline]
     #[must_use]
-    pub fn rule_for_fetch(&self, key: &[u8]) -> &Rule {
-        self.protecting_rule(key).unwrap_or(&self.fallback)
+    pub fn rule_for_fetch(&self, db: usize, key: &[u8]) -> &Rule {
+        self.protecting_rule(db, key).unwrap_or(&self.fallback)
     }
 
     /// The rule with exactly this prefix.
@@ -306,7 +319,7 @@ mod tests {
         let off = Options { lease_ms: Some(0), ..Options::default() };
         let rules =
             Rules::new([(b"page:"[..].into(), Options::default()), (b"page:lock:"[..].into(), off)], &Rules::default());
-        assert!(rules.protecting_rule(b"page:1").is_some() && rules.protecting_rule(b"page:lock:1").is_none());
+        assert!(rules.protecting_rule(0, b"page:1").is_some() && rules.protecting_rule(0, b"page:lock:1").is_none());
         assert_eq!(Rules::new([(b"x"[..].into(), off)], &rules).due_window_ms(), 0);
     }
 

@@ -74,9 +74,10 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (token, missing_ms) = match verdict {
         Some(ReadVerdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
         Some(ReadVerdict::Absent(ms)) => (None, ms),
-        Some(ReadVerdict::Lease) => {
-            (ctx.ks.lease_token(&key), ctx.settings.shield.rule_for_fetch(key.bytes).effective_times().lease_ms)
-        }
+        Some(ReadVerdict::Lease) => (
+            ctx.ks.lease_token(&key),
+            ctx.settings.shield.rule_for_fetch(ctx.session.db, key.bytes).effective_times().lease_ms,
+        ),
         Some(ReadVerdict::Value | ReadVerdict::Nil) | None => (None, 0),
     };
     ctx.reply.array(3);

@@ -91,7 +91,7 @@ fn update_rules(ctx: &Ctx<'_, '_>, change: impl FnOnce(&Rules) -> Vec<(Box<[u8]>
 fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     // Load the current settings instead of the batch's snapshot, because an earlier command of the batch may have
     // changed the rules.
-    match ctx.node.settings.load().shield.matching_rule(args.get(2)) {
+    match ctx.node.settings.load().shield.applying_rule(ctx.session.db, args.get(2)) {
         Some(rule) => write_rule(ctx, rule),
         None => ctx.reply.null(),
     }

@@ -103,7 +103,7 @@ impl Ctx<'_, '_> {
     fn note_protected_reads(&mut self, args: &Args<'_>, has_missed: bool) -> CommandResult {
         for found in keys_of(self.spec, args.len(), |index| args.get(index)).unwrap_or_default() {
             let key = self.key(args, found.index);
-            if self.settings.shield.protecting_rule(key.bytes).is_none() {
+            if self.settings.shield.protecting_rule(self.session.db, key.bytes).is_none() {
                 continue;
             }
             let is_missed = has_missed && (self.spec.group == Group::Hash || !self.ks.exists(&key));

@@ -53,7 +53,7 @@ pub(crate) fn reply_value_and_get_deadline(
 
 /// Asks the shield how to reply to a read. `None` means the normal reply.
 fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVerdict>, CommandError> {
-    if ctx.settings.shield.protecting_rule(key.bytes).is_none() {
+    if ctx.settings.shield.protecting_rule(ctx.session.db, key.bytes).is_none() {
         return Ok(None);
     }
     if ctx.waiting.is_in_transaction_or_script() {

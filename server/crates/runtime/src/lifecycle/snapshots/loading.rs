@@ -267,7 +267,7 @@ impl Loader<'_> {
         // Mark values that the shield protects as possibly stale, so that their first reader reloads them from the
         // origin. Applications could not invalidate them while the cache was down.
         let may_be_due = matches!(value, RestoredValue::String(_)) && !marks.contains(Marks::NEVER_DUE);
-        if may_be_due && self.settings.shield.protecting_rule(name).is_some() {
+        if may_be_due && self.settings.shield.protecting_rule(db, name).is_some() {
             (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_DEFAULT_TTL_MS)));
         }
         self.ks.hold_shard(key.shard());
