@@ -4,6 +4,8 @@
 //! keys, of the limit:      0 ───────────── 70 % ────────── 80 % ─────────── 100 %
 //! compressed are:              nothing        replicas' strings   all strings   and keys are evicted
 //! ```
+//! All strings are also compressed once the kept keys use 80 % of their share.
+//!
 //! Blocks are moved while the process is larger than `maxmemory` allows. If it still grows, clients that send much have to
 //! wait for that: eviction frees no page while a single block of it stays in use.
 
@@ -239,7 +241,7 @@ impl CompactionPolicy {
         let percent = held.dataset_bytes() * 100 / limit_bytes;
         let strings = match percent {
             _ if !settings.compresses => CompressionScope::None,
-            COMPRESS_ALL_FROM_PERCENT.. => CompressionScope::All,
+            _ if percent.max(memory.kept_percent(settings)) >= COMPRESS_ALL_FROM_PERCENT => CompressionScope::All,
             COMPRESS_REPLICAS_FROM_PERCENT.. if memory.pressure.has_incoming_streams() => CompressionScope::OfReplicas,
             _ => CompressionScope::None,
         };
@@ -247,7 +249,8 @@ impl CompactionPolicy {
         let has_grown =
             self.has_saved && held.dataset_bytes() > self.key_bytes_min + limit_bytes / RESCAN_GROWTH_DIVISOR;
         // New strings may be compressible, so grant credit for another full pass.
-        if has_grown || percent < COMPRESS_REPLICAS_FROM_PERCENT {
+        let has_room = percent < COMPRESS_REPLICAS_FROM_PERCENT && strings != CompressionScope::All;
+        if memory.kept.has_waiting_write.swap(false, Relaxed) || has_grown || has_room {
             (self.compress_credit, self.key_bytes_min, self.has_saved) =
                 (full_scan_bytes(limit_bytes), held.dataset_bytes(), false);
         }

@@ -3,17 +3,20 @@
 //! An incremental scan of the store measures their memory. Each write to a kept key advances the scan in proportion to
 //! its size, so the measurement lags by at most a fixed fraction of the limit at any write rate. The control thread
 //! also advances the scan, to notice pops and replicated writes.
+//!
+//! Kept keys are compressed before any is refused: a write that does not fit waits while their compression gains.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use rondache_config::settings::{EvictionPolicy, Settings};
-use rondache_protocol::command::{CommandSpec, Group, KeyAccess, for_each_key};
+use rondache_protocol::command::{CommandSpec, Flags, Group, KeyAccess, for_each_key};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
 use rondache_store::{Store, evict::kept::KeptKeysMeter};
+use rondache_system::clock;
 
 use super::Memory;
 
@@ -29,13 +32,21 @@ const SCANS_PER_MAXMEMORY_WRITTEN: u64 = 32;
 const SCAN_STEPS_PER_CALL_MAX: u64 = 2048;
 /// The approximate memory overhead of a new key, beyond the bytes of its request.
 const KEY_OVERHEAD_BYTES: usize = 64;
+/// Once the kept keys are at their limit, writes wait as long as compression saves this many more bytes in this time.
+const COMPRESSION_GAIN_BYTES_MIN: u64 = 256 * 1024;
+const COMPRESSION_PATIENCE_MS: u64 = 3_000;
 
 #[derive(Debug, Default)]
 pub(super) struct KeptKeysUsage {
     tally: Mutex<KeptKeysMeter>,
     bytes: AtomicU64,
-    /// Bytes written to kept (never evicted) keys that `advance_kept_keys_scan` has not yet turned into scan steps.
+    /// Written or saved bytes that `advance_kept_keys_scan` has not yet turned into scan steps.
     unscanned_bytes: AtomicU64,
+    /// When the kept keys last had room or their compression last gained, and what it had saved by then.
+    gained_at_ms: AtomicU64,
+    saved_bytes: AtomicU64,
+    /// Whether a write has waited since the compactor last chose a task.
+    pub(super) has_waiting_write: AtomicBool,
 }
 
 fn exceeds_kept_keys_limit(settings: &Settings, bytes: u64) -> bool {
@@ -54,6 +65,22 @@ impl Memory {
         exceeds_kept_keys_limit(settings, self.kept_bytes())
     }
 
+    /// How much of their share the kept keys use. 0 if they have no limit of their own.
+    pub(super) fn kept_percent(&self, settings: &Settings) -> u64 {
+        (self.kept_bytes() * 200).checked_div(settings.maxmemory_bytes).filter(|_| self.evicts()).unwrap_or(0)
+    }
+
+    /// Whether a write that the kept keys have no room for should wait for their compression. Pushes to lists never
+    /// wait: a queue that stays at its limit would hold its producers for ever.
+    pub fn awaits_kept_compression(&self, settings: &Settings, spec: &CommandSpec) -> bool {
+        let waits = settings.compresses
+            && spec.group != Group::List
+            && self.are_kept_keys_full(settings)
+            && clock::boot_ms() < self.kept.gained_at_ms.load(Relaxed) + COMPRESSION_PATIENCE_MS;
+        self.kept.has_waiting_write.fetch_or(waits, Relaxed);
+        waits
+    }
+
     /// Checks a client's write against the memory limit of kept keys, which are never evicted.
     ///
     /// # Errors
@@ -65,7 +92,7 @@ impl Memory {
         spec: &CommandSpec,
         args: &Args<'_>,
     ) -> CommandResult {
-        if settings.keep.is_empty() {
+        if settings.keep.is_empty() || !spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) {
             return Ok(());
         }
         let (mut adds, mut pops) = (false, false);
@@ -107,11 +134,16 @@ impl Memory {
         }
     }
 
+    /// Lets the scan catch up with `bytes` that compression has saved.
+    pub fn note_compressed(&self, bytes: u64) {
+        self.kept.unscanned_bytes.fetch_add(bytes, Relaxed);
+    }
+
     /// Advances the scan that measures the memory of kept (never evicted) keys. The number of steps is proportional to
     /// the bytes recently written to them, and at least `steps_min`. Does nothing while another thread scans.
     #[inline(never)]
     pub fn advance_kept_keys_scan(&self, store: &Store, settings: &Settings, steps_min: u64) {
-        let KeptKeysUsage { tally, bytes, unscanned_bytes } = &self.kept;
+        let KeptKeysUsage { tally, bytes, unscanned_bytes, gained_at_ms, saved_bytes, .. } = &self.kept;
         let Some(mut tally) = tally.try_lock() else { return };
         if settings.keep.is_empty() || settings.maxmemory_bytes == 0 {
             *tally = KeptKeysMeter::default();
@@ -122,6 +154,12 @@ impl Memory {
             let steps =
                 (0..due.max(steps_min).min(SCAN_STEPS_PER_CALL_MAX)).take_while(|_| tally.step(store, &settings.keep));
             unscanned_bytes.fetch_sub(due.min(steps.count() as u64) * step_bytes, Relaxed);
+        }
+        let had_room = !self.are_kept_keys_full(settings);
+        let has_gained = tally.saved_bytes() > saved_bytes.load(Relaxed) + COMPRESSION_GAIN_BYTES_MIN;
+        if (had_room || has_gained) && exceeds_kept_keys_limit(settings, tally.bytes()) {
+            saved_bytes.store(tally.saved_bytes(), Relaxed);
+            gained_at_ms.store(clock::boot_ms(), Relaxed);
         }
         bytes.store(tally.bytes(), Relaxed);
     }

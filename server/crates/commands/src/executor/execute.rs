@@ -36,6 +36,7 @@ use rondache_store::{
 use super::{blocking, checks, foreign, place::ExecutionTarget};
 use crate::handlers::{
     ctx::{BlockSpec, BlockingContext, Command, Ctx, track_read_keys},
+    growth,
     long_replies::{LongReplies, StringReplyWriter},
     registry, sentinel, timing,
     timing::{BatchTimer, UntimedCommandCounts},
@@ -352,7 +353,9 @@ impl<'e, 's> Executor<'e, 's> {
             let has_room = self.make_room();
             if spec.flags.contains(Flags::DENYOOM) {
                 has_room.then_some(()).ok_or(CommandError::OutOfMemory)?;
-                self.node.memory.check_kept_keys_limit(self.settings, session.db, spec, &planned.args)?;
+            }
+            if !self.settings.keep.is_empty() && self.waits_for_kept_share(session.db, spec, planned)? {
+                return Ok(Some(self.defer_command(spec, planned, out.len(), out)));
             }
         }
         if !session.is_plain && !session.caller.is_node() && session.client.mailbox.has_pending() {
@@ -384,6 +387,27 @@ impl<'e, 's> Executor<'e, 's> {
                 .map(Outcome::lacking_replicas));
         }
         Ok(None)
+    }
+
+    /// Checks a write or a script against the share of the kept keys. Returns whether it waits for their compression.
+    #[inline(never)]
+    fn waits_for_kept_share(
+        &mut self,
+        db: usize,
+        spec: &'static CommandSpec,
+        planned: &PreparedCommand<'_>,
+    ) -> Result<bool, CommandError> {
+        let (node, args) = (self.node, &planned.args);
+        let Err(error) = node.memory.check_kept_keys_limit(self.settings, db, spec, args) else { return Ok(false) };
+        self.lock_keys(spec, planned).map_err(|Busy| node.scripts.busy.shard_busy_error())?;
+        let has_moved = |slot| self.conditions.is_clustered && !node.cluster.routing.is_mine(slot);
+        if first_slot_of(self.ks.database(), spec, args, &planned.hashed).is_some_and(has_moved)
+            || !growth::may_grow(self.ks, spec, args)
+        {
+            return Ok(false);
+        }
+        let waits = node.memory.awaits_kept_compression(self.settings, spec);
+        if waits || !spec.flags.contains(Flags::DENYOOM) { Ok(waits) } else { Err(error) }
     }
 
     /// Lets the running command hide expired keys instead of deleting them.

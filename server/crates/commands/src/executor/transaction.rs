@@ -22,7 +22,7 @@ use super::{
     execute::{Executor, Outcome},
     place::{ExecutionTarget, must_run_on_entry_node},
 };
-use crate::handlers::{ctx::Command, generic, registry};
+use crate::handlers::{ctx::Command, generic, growth, registry};
 
 /// A queued command with its entry in the command table.
 struct QueuedCommand<'q> {
@@ -79,7 +79,7 @@ impl Executor<'_, '_> {
         Ok(place)
     }
 
-    /// `EXEC`: executes the queue with all of its shards locked. If another node must execute it, leaves it queued.
+    /// `EXEC`: executes the queue with all of its shards locked. Leaves it queued if it must run elsewhere or later.
     pub(super) fn exec(&mut self, session: &mut Session, out: &mut Vec<u8>) -> Result<Outcome, CommandError> {
         let Some(transaction) = session.transaction.take() else {
             return Err(CommandError::err("EXEC without MULTI"));
@@ -92,7 +92,7 @@ impl Executor<'_, '_> {
             executed => executed,
         };
         self.ks.release();
-        if let Ok(Outcome::Remote(_)) = executed {
+        if let Ok(Outcome::Remote(_) | Outcome::Pending) = executed {
             session.transaction = Some(transaction);
             session.update_is_plain();
         } else {
@@ -129,15 +129,6 @@ impl Executor<'_, '_> {
             return Err(CommandError::coded(
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
             ));
-        }
-        let mut db = session.db;
-        for QueuedCommand { command, args, .. } in commands.iter().filter(|_| !self.settings.keep.is_empty()) {
-            if command.spec.flags.contains(Flags::DENYOOM)
-                && let Err(error) = self.node.memory.check_kept_keys_limit(self.settings, db, command.spec, args)
-            {
-                return Err(CommandError::Other(format!("EXECABORT Transaction discarded because of: {error}").into()));
-            }
-            db = selected_db(command.spec, args).unwrap_or(db);
         }
         if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
             // Compute WAIT's reply before the transaction locks its shards: counting the replicas needs the locks of
@@ -176,7 +167,37 @@ impl Executor<'_, '_> {
             self.reply_writer(session, out).null_array();
             return Ok(Outcome::Done);
         }
+        if !self.settings.keep.is_empty() && self.transaction_waits_for_kept_share(session.db, &commands)? {
+            if let Some(slot) = slot_of_first_single_slot_command(&commands).filter(|_| session.caller.is_node()) {
+                self.defer_later_requests_for_slot(ExecutionTarget::Unit(slot));
+            }
+            return Ok(Outcome::Pending);
+        }
         self.run_transaction_commands(session, &commands, out)
+    }
+
+    /// Checks the writes against the share of the kept keys. Returns whether EXEC waits for their compression.
+    fn transaction_waits_for_kept_share(
+        &mut self,
+        mut db: usize,
+        commands: &[QueuedCommand<'_>],
+    ) -> Result<bool, CommandError> {
+        let memory = &self.node.memory;
+        for QueuedCommand { command: Command { spec, .. }, args, .. } in commands {
+            if let Err(error) = memory.check_kept_keys_limit(self.settings, db, spec, args)
+                && self.ks.in_database(db, |ks| growth::may_grow(ks, spec, args))
+            {
+                if memory.awaits_kept_compression(self.settings, spec) {
+                    return Ok(true);
+                } else if spec.flags.contains(Flags::DENYOOM) {
+                    return Err(CommandError::Other(
+                        format!("EXECABORT Transaction discarded because of: {error}").into(),
+                    ));
+                }
+            }
+            db = selected_db(spec, args).unwrap_or(db);
+        }
+        Ok(false)
     }
 
     /// Checks the permissions for the queued commands again, because users have changed since MULTI.

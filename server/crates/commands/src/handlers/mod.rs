@@ -38,6 +38,7 @@ pub(crate) mod expire_args;
 pub(crate) mod expiry;
 pub mod generic;
 pub(crate) mod geo;
+pub(crate) mod growth;
 pub(crate) mod hash;
 pub(crate) mod help;
 pub(crate) mod hyperloglog;

@@ -80,6 +80,7 @@ fn run(node: &Node) {
             policy.update_scan_credits(task, &work);
             calm_passes += usize::from(work.ends_pass);
             has_freed |= work.moved + work.sampled_bytes > 0;
+            memory.note_compressed(work.saved_bytes);
             state.count_moved_blocks(work.moved);
         }
         sample.set(compactor.sample_bytes());

@@ -11,12 +11,13 @@ const STEP_BUCKETS: usize = 16;
 /// and again, because sampling would miss one huge list among millions of keys.
 #[derive(Debug, Default)]
 pub struct KeptKeysMeter {
-    /// For each shard: the bytes of its keys that are exempt from eviction, and the steps that measuring them took.
-    shards: Vec<(u64, u64)>,
-    /// The bytes and steps summed over `shards`.
-    total: (u64, u64),
-    /// The bytes and steps so far in the shard that is being measured.
-    partial: (u64, u64),
+    /// For each shard: the bytes of its keys that are exempt from eviction, the steps that measuring them took, and
+    /// the bytes that their compression saves.
+    shards: Vec<(u64, u64, u64)>,
+    /// The sums over `shards`.
+    total: (u64, u64, u64),
+    /// The counts so far in the shard that is being measured.
+    partial: (u64, u64, u64),
     /// The shard, the database, and the position in its table.
     cursor: (usize, usize, u32),
 }
@@ -26,6 +27,12 @@ impl KeptKeysMeter {
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.total.0
+    }
+
+    /// The bytes that the kept keys would need more without compression.
+    #[must_use]
+    pub fn saved_bytes(&self) -> u64 {
+        self.total.2
     }
 
     /// About how many calls of `step` it takes to measure the whole store once.
@@ -41,10 +48,11 @@ impl KeptKeysMeter {
         self.partial.1 += 1;
         for _ in 0..STEP_BUCKETS {
             if *db >= shard.db_count() {
-                self.shards.resize(SHARDS, (0, 0));
+                self.shards.resize(SHARDS, (0, 0, 0));
                 let now = std::mem::take(&mut self.partial);
                 let before = std::mem::replace(&mut self.shards[*index], now);
-                self.total = (self.total.0 + now.0 - before.0, self.total.1 + now.1 - before.1);
+                self.total =
+                    (self.total.0 + now.0 - before.0, self.total.1 + now.1 - before.1, self.total.2 + now.2 - before.2);
                 self.cursor = ((*index + 1) % SHARDS, 0, 0);
                 break;
             }
@@ -54,6 +62,8 @@ impl KeptKeysMeter {
                 content.table.scan(*position, |entry| {
                     if keep.has(*db, entry.key()) {
                         self.partial.0 += (entry.memory_usage() + table_bytes) as u64;
+                        self.partial.2 +=
+                            entry.as_compressed().map_or(0, |it| it.len().saturating_sub(it.form.len())) as u64;
                     }
                 })
             });

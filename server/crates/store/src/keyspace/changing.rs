@@ -85,7 +85,7 @@ impl<'s> Keyspace<'s> {
                 db.track_deadline_change(old_deadline_ms, deadline_ms);
                 let old = db.table.replace(place, entry);
                 db.forget_field_deadlines(key.bytes);
-                self.free_entry(old);
+                self.free_replaced_entry(key, place, old);
             }
         }
         if let Some(deadline_ms) = field_deadline_ms {

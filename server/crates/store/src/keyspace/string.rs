@@ -1,6 +1,7 @@
 //! Stores strings, in place if the entry's block has room.
 
 use super::{EntryBox, Key, Keyspace, Location, Marks, Payload, Ttl, WrongType};
+use crate::compressed::{Compressed, PLAIN_LEN_MAX};
 
 impl Keyspace<'_> {
     /// Stores a string, and replaces any old value.
@@ -81,7 +82,30 @@ impl Keyspace<'_> {
         let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, access).with_marks(marks);
         let old = db.table.replace(place, entry);
         db.forget_field_deadlines(key.bytes);
+        self.free_replaced_entry(key, place, old);
+    }
+
+    /// Frees the former entry of `place`. If that was compressed and the key is kept, compresses the new string at once.
+    /// Otherwise rewriting all sessions could triple their memory, and no eviction could make up for that.
+    #[inline(always)]
+    pub(super) fn free_replaced_entry(&mut self, key: &Key<'_>, place: Location, old: EntryBox) {
+        if old.as_ref().is_compressed() {
+            self.compress_if_kept(key, place, &old);
+        }
         self.free_entry(old);
+    }
+
+    #[cold]
+    fn compress_if_kept(&mut self, key: &Key<'_>, place: Location, old: &EntryBox) {
+        let is_kept = self.options.rules.is_some_and(|rules| rules.keep.has(self.command_context.db, key.bytes));
+        let table = &mut self.db_mut(key).table;
+        if let Some(Compressed { dictionary, .. }) = old.as_ref().as_compressed().filter(|_| is_kept)
+            && let Some(plain) = table.entry(place).value().as_string().filter(|plain| plain.len() <= PLAIN_LEN_MAX)
+            && let Some(form) = { dictionary.compress(&plain.joined()) }
+        {
+            let new = EntryBox::compressed(table.entry(place), Compressed { dictionary, form: &form });
+            drop(table.replace(place, new));
+        }
     }
 }
 

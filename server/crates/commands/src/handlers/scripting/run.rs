@@ -524,18 +524,18 @@ impl ScriptRun<'_, '_, '_> {
         if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
             return Err((Some(counted), CommandError::OutOfMemory));
         }
-        if flags.contains(Flags::DENYOOM)
-            && let Err(error) =
-                self.ctx.node.memory.check_kept_keys_limit(self.ctx.settings, self.ctx.session.db, spec, args)
-            && !self.allows_oom
-            && !self.has_written_kept
-        {
-            return Err((Some(counted), error));
-        }
-        let (keep, db) = (&self.ctx.settings.keep, self.ctx.session.db);
-        self.has_written_kept |= writes && args.from(1).take(2).any(|key| keep.has(db, key));
         self.ctx.node.check_transaction_memory(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
         let hashed = self.lock_command_keys(spec, named, args).map_err(|error| (Some(counted), error))?;
+        let (settings, db) = (self.ctx.settings, self.ctx.session.db);
+        if writes && !settings.keep.is_empty() {
+            match self.ctx.node.memory.check_kept_keys_limit(settings, db, spec, args) {
+                Ok(()) => self.has_written_kept |= args.from(1).take(2).any(|key| settings.keep.has(db, key)),
+                Err(_) if self.allows_oom || self.has_written_kept => {}
+                // This write does not free the later ones from the limit: a script that adds a job begins with INCR.
+                Err(_) if !self.ctx.ks.in_database(db, |ks| crate::handlers::growth::may_grow(ks, spec, args)) => {}
+                Err(error) => return Err((Some(counted), error)),
+            }
+        }
         if named.flags.contains(Flags::AUDITED) {
             crate::handlers::acl::write_to_audit_log(self.ctx.node, self.ctx.session, index, args);
         }
