@@ -507,6 +507,8 @@ pub struct MemberReport {
     pub memory_bytes_max: u64,
     /// Memory that compression saves on the member.
     pub saved_bytes: u64,
+    /// The memory of the member's kept keys, replicas included.
+    pub kept_bytes: u64,
     /// The largest lag of the replicas of the member's slots, in ms.
     pub lag_ms: u64,
     /// The bytes that the member has sent to fill replicas, since its start.

@@ -7,7 +7,7 @@ use std::{
 
 use rondache_cluster::member::View;
 use rondache_node::Node;
-use rondache_peers::status::ReplicationCount;
+use rondache_peers::{problems::ONGOING_PROBLEM_TTL, status::ReplicationCount};
 use rondache_protocol::bus::identity::Identity;
 use rondache_status::{KeysByDatabase, MemberReport, MemberStatus};
 use rondache_system::clock;
@@ -27,6 +27,7 @@ fn own_report(node: &Node, replication: &Replication) -> MemberReport {
         memory_bytes: node.memory.used_bytes(),
         memory_bytes_max: node.settings.load().maxmemory_bytes,
         saved_bytes: node.store.savings().saved_bytes(),
+        kept_bytes: node.memory.kept_bytes(),
         lag_ms: replication.lag(now_ms).ms,
         copied_bytes: replication.stats.get(ReplicationCount::CopiedBytes),
         has_dropped_changes: node.store.changes().has_dropped_changes(),
@@ -119,6 +120,25 @@ impl Reports {
             Some(report.memory_bytes_max).filter(|max| *max > 0).map(|max| max.saturating_sub(report.memory_bytes))
         };
         self.latest.get(&me)?.0.memory_bytes.checked_sub(others.map(free).sum::<Option<u64>>()?)
+    }
+
+    /// Reports a problem if the kept keys would exceed their share while the largest member is away.
+    pub(super) fn check_kept_share(&self, node: &Node) {
+        let reports = || self.latest.values().map(|(report, _)| report);
+        let limits = || reports().map(|report| u128::from(report.memory_bytes_max));
+        if self.latest.len() < 2 || !node.memory.evicts() || limits().any(|bytes| bytes == 0) {
+            return;
+        }
+        let holders = |members: usize| members.min(node.settings.load().cluster.replicas + 1) as u128;
+        let kept: u128 = reports().map(|report| u128::from(report.kept_bytes)).sum();
+        let needed = kept * holders(self.latest.len() - 1) / holders(self.latest.len());
+        if needed * 2 > limits().sum::<u128>() - limits().max().unwrap_or(0) {
+            node.cluster.problems.raise(
+                ONGOING_PROBLEM_TTL,
+                "with the largest node away, kept keys would fill more than half of the others' maxmemory".to_owned(),
+                "new kept keys could get OOM in a rolling restart or after a failover: add a node, or raise maxmemory",
+            );
+        }
     }
 
     /// Free bytes that the other members would have left if the fullest member died. Negative if they lack memory.

@@ -101,6 +101,7 @@ impl Coordination {
     pub(super) fn publish_report_and_status(&mut self, statuses: &mut StatusPublisher, net: &ClusterNet) {
         if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
             limits::report_resource_problems(&self.node, self.view.live().count());
+            self.reports.check_kept_share(&self.node);
         }
         if let Some(report) =
             self.has_entered.then(|| self.reports.build_own_if_due(&self.node, &self.replication, &self.view)).flatten()
