@@ -79,7 +79,7 @@ impl Memory {
                 self.allocator.get().zip(self.ceiling.bytes_and_reserve.get())
             && os::private_bytes().is_some_and(|resident| resident > ceiling - reserve)
         {
-            os::allow_huge_pages(false);
+            self.forbid_huge_pages();
             allocator.return_free_pages(true);
         }
     }
@@ -109,7 +109,7 @@ impl Memory {
         let Some(mut resident) = os::private_bytes() else { return };
         if let Some(allocator) = self.allocator.get().filter(|_| resident > ceiling) {
             // Turn huge pages off, because a partly used one counts as resident in full.
-            os::allow_huge_pages(false);
+            self.forbid_huge_pages();
             allocator.return_free_pages(true);
             resident = os::private_bytes().unwrap_or(resident);
         }

@@ -7,7 +7,8 @@
 //! All strings are also compressed once the kept keys use 80 % of their share.
 //!
 //! Blocks are moved while the process is larger than `maxmemory` allows. If it still grows, clients that send much have to
-//! wait for that: eviction frees no page while a single block of it stays in use.
+//! wait for that: eviction frees no page while a single block of it stays in use. Blocks are also moved, and no client
+//! waits, if the gaps are large beside the keys.
 
 use std::{
     sync::{
@@ -38,7 +39,12 @@ const PAUSE_TRANSFERS_FROM_PERCENT: u64 = 85;
 /// writes are the cause, and eviction is unavoidable.
 const TRANSFER_PAUSE_MS_MAX: u64 = 3_000;
 
-/// Defragmentation runs only while resident memory exceeds this percentage of `maxmemory`.
+/// Whatever `maxmemory` is, defragmentation begins if the gaps exceed these bytes plus the keys' memory divided by this.
+const SPARSE_FROM_BYTES: u64 = 6 * 1024 * 1024;
+const SPARSE_FROM_DIVISOR: u64 = 8;
+/// These gaps are measured at most this often, and only if the keys' memory has changed.
+const SPARSE_CHECK_INTERVAL_MS: u64 = 1_000;
+/// Smaller gaps are closed only while resident memory exceeds this percentage of `maxmemory`.
 const DEFRAGMENT_FROM_PERCENT: u64 = 102;
 /// Defragmentation runs only if the free space inside used pages exceeds 1 % of `maxmemory` plus this many bytes. Some
 /// is unavoidable: each size class has a few partly filled pages.
@@ -222,6 +228,10 @@ pub struct CompactionPolicy {
     tolerated_gaps: (u64, u64),
     /// Since when the node has been so full that slot transfers to it should wait for compression.
     behind_since_ms: Option<u64>,
+    /// When the gaps were last compared with the keys' memory, and that memory.
+    sparse_checked: (u64, u64),
+    /// Whether defragmentation has begun for that comparison.
+    is_sparse: bool,
 }
 
 /// The bytes scanned in one pass over a full node, plus a margin.
@@ -284,11 +294,24 @@ impl CompactionPolicy {
             if process_bytes > held.dataset_bytes() + gap_bytes + allowed / 32 + UNEXPLAINED_RSS_BYTES_MAX {
                 // More memory is resident than keys and fragmentation explain. The kernel makes freed pages resident
                 // again when it forms huge pages, so turn huge pages off.
-                os::allow_huge_pages(false);
+                memory.forbid_huge_pages();
             }
             Some(gap_bytes)
         };
-        let throttles_clients = self.plan_defragmentation(process_bytes, allowed, gaps, now_ms);
+        let is_large = process_bytes > allowed / 100 * DEFRAGMENT_FROM_PERCENT;
+        self.is_sparse = !is_large
+            && (self.is_sparse && self.move_credit.is_some()
+                || self.has_turned_sparse(memory, held.dataset_bytes(), now_ms));
+        let throttles_clients = if self.is_sparse {
+            self.close_gaps(
+                super::fragmented_bytes().unwrap_or(0),
+                held.dataset_bytes().max(SPARSE_FROM_BYTES),
+                now_ms,
+            );
+            false
+        } else {
+            self.plan_defragmentation(process_bytes, allowed, gaps, now_ms)
+        };
         state.throttles_clients.store(throttles_clients, Relaxed);
         // Lower the memory limit to give defragmentation room. That evicts keys, so let compression finish first.
         if throttles_clients && !state.may_free_memory.load(Relaxed) {
@@ -297,6 +320,21 @@ impl CompactionPolicy {
         state.is_defragmenting.store(self.move_credit.is_some(), Relaxed);
         state.decisions.fetch_add(1, Release);
         CompactionTask { strings, defragments: self.move_credit.is_some(), limit_bytes }
+    }
+
+    /// Whether a measurement is due, and finds gaps that are large beside the keys' memory.
+    fn has_turned_sparse(&mut self, memory: &Memory, key_bytes: u64, now_ms: u64) -> bool {
+        let (checked_ms, checked_bytes) = self.sparse_checked;
+        let has_changed = key_bytes.abs_diff(checked_bytes) > RSS_GROWTH_SLACK_BYTES / 4;
+        if !has_changed || now_ms < checked_ms + SPARSE_CHECK_INTERVAL_MS || memory.process_allocator().is_none() {
+            return false;
+        }
+        self.sparse_checked = (now_ms, key_bytes);
+        let gap_bytes = super::fragmented_bytes().unwrap_or(0);
+        if gap_bytes > key_bytes {
+            memory.suspend_huge_pages_until(key_bytes + gap_bytes / 2);
+        }
+        gap_bytes > SPARSE_FROM_BYTES + key_bytes / SPARSE_FROM_DIVISOR
     }
 
     /// Decides whether to defragment. Returns whether to throttle clients. Measuring fragmentation takes some 50 µs.
@@ -318,17 +356,22 @@ impl CompactionPolicy {
             self.move_credit = None;
             return false;
         };
+        let excess_bytes = self.close_gaps(gap_bytes, allowed_bytes, now_ms);
+        if excess_bytes == 0 {
+            self.accepted_resident_bytes = process_bytes;
+        }
+        excess_bytes > RSS_GROWTH_SLACK_BYTES && process_bytes > allowed_bytes / 100 * THROTTLE_FROM_PERCENT
+    }
+
+    /// Begins, continues or ends the moving of blocks. Returns by how many bytes the gaps are too large.
+    fn close_gaps(&mut self, gap_bytes: u64, allowed_bytes: u64, now_ms: u64) -> u64 {
         if self.move_credit == Some(0) {
             self.tolerated_gaps = (gap_bytes + RSS_GROWTH_SLACK_BYTES, now_ms + DEFRAG_RETRY_DELAY_MS);
         }
         let gap_bytes_max = (allowed_bytes / 100 + FRAGMENTED_BYTES_MIN).max(self.tolerated_gaps.0);
-        if gap_bytes <= gap_bytes_max {
-            (self.move_credit, self.accepted_resident_bytes) = (None, process_bytes);
-            return false;
-        }
-        self.move_credit.get_or_insert(DEFRAG_SCAN_CREDIT_BYTES_MAX.min(allowed_bytes));
-        gap_bytes > gap_bytes_max + RSS_GROWTH_SLACK_BYTES
-            && process_bytes > allowed_bytes / 100 * THROTTLE_FROM_PERCENT
+        let credit = self.move_credit.unwrap_or(DEFRAG_SCAN_CREDIT_BYTES_MAX.min(allowed_bytes));
+        self.move_credit = (gap_bytes > gap_bytes_max).then_some(credit);
+        gap_bytes.saturating_sub(gap_bytes_max)
     }
 
     /// Updates how many more bytes the compactor may scan: scanning uses credit up, saving or moving bytes earns more.

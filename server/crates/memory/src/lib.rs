@@ -108,8 +108,8 @@ pub struct Memory {
     eviction_progress: AtomicU64,
     /// The highest measured use, for INFO.
     peak_bytes: AtomicU64,
-    /// Whether huge pages are to be enabled once the node uses enough memory.
-    awaits_huge_pages: AtomicBool,
+    /// Huge pages are enabled once the node uses this much memory. 0: never. `u64::MAX`: they are enabled.
+    huge_pages_from_bytes: AtomicU64,
     /// The process's allocator. Not set if the node is embedded in another program.
     allocator: OnceLock<&'static dyn Allocator>,
     /// The state of compression and defragmentation.
@@ -314,15 +314,32 @@ impl Memory {
     /// huge pages are disabled, and are to be enabled when they are useful.
     pub fn manage_process_memory(&self, awaits_huge_pages: bool, allocator: &'static dyn Allocator) {
         os::container_memory_limit_bytes().into_iter().for_each(|bytes| self.ceiling.init_from_container_limit(bytes));
-        self.awaits_huge_pages.store(awaits_huge_pages, Relaxed);
+        self.huge_pages_from_bytes.store(if awaits_huge_pages { HUGE_PAGES_FROM_BYTES } else { 0 }, Relaxed);
         self.allocator.get_or_init(|| allocator);
+    }
+
+    fn forbid_huge_pages(&self) {
+        self.huge_pages_from_bytes.store(0, Relaxed);
+        os::allow_huge_pages(false);
+    }
+
+    /// Turns huge pages off until the node uses `bytes`. The kernel would make freed pages resident again to form them.
+    fn suspend_huge_pages_until(&self, bytes: u64) {
+        if self
+            .huge_pages_from_bytes
+            .compare_exchange(u64::MAX, bytes.max(HUGE_PAGES_FROM_BYTES), Relaxed, Relaxed)
+            .is_ok()
+        {
+            os::allow_huge_pages(false);
+        }
     }
 
     /// Measures the used and the resident memory. Called every 100 ms, unless the node is idle.
     pub fn tick(&self) {
         let held = self.current_usage();
         self.peak_bytes.fetch_max(held.total, Relaxed);
-        if held.total >= HUGE_PAGES_FROM_BYTES && self.awaits_huge_pages.swap(false, Relaxed) {
+        let enable = |from| (1..=held.total).contains(&from).then_some(u64::MAX);
+        if self.huge_pages_from_bytes.fetch_update(Relaxed, Relaxed, enable).is_ok() {
             // Best effort: the node also works without huge pages.
             os::allow_huge_pages(true);
         }
