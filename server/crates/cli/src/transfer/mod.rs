@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `grammar` | their command lines |
 //! | `peer` | a connection that is made again if it breaks |
+//! | `pieces` | reads a key that is too large for DUMP |
 //! | `copier` | copies and compares the keys of one source |
 //! | `replica` | reads a Redis as its replica does (PSYNC), and follows its writes |
 //! | `tracker` | follows a server that does not allow that |
@@ -18,6 +19,7 @@ mod copier;
 mod export;
 pub(crate) mod grammar;
 mod peer;
+mod pieces;
 mod replica;
 mod report;
 mod tracker;

@@ -12,7 +12,7 @@ use rondache_protocol::resp::value::Value;
 use rondache_store::rdb::{self, libraries};
 use rondache_system::clock;
 
-use super::{Result, TransferError};
+use super::{Result, TransferError, pieces};
 use crate::{
     Target,
     client::{Client, ClientError, Requests, is_transient},
@@ -287,7 +287,12 @@ impl ServerConnection {
     pub(super) fn dump(&mut self, db: usize, keys: &[Bytes]) -> Result<Vec<DumpedKey>> {
         let mut requests = Requests::default();
         keys.iter().for_each(|key| self.push_dump(&mut requests, key));
-        let replies = self.send_with_retries(db, &requests)?;
+        let mut replies = self.send_with_retries(db, &requests)?;
+        let is_too_large = |error| String::from_utf8_lossy(error).contains(pieces::REPLY_TOO_LARGE);
+        let large = Vec::from_iter((0..keys.len()).filter(|at| replies[2 * at].as_error().is_some_and(is_too_large)));
+        for at in large {
+            replies[2 * at] = pieces::dump(self, db, &keys[at])?;
+        }
         self.check_no_slot_is_cut_off()?;
         keys.iter().zip(replies.chunks(2)).map(|(key, replies)| self.parse_dump_replies(key, replies)).collect()
     }
