@@ -599,22 +599,25 @@ impl SendBuffer {
             let large = std::mem::take(&mut self.open);
             self.open.extend_from_slice(&large[..from]);
             self.record_len_max = self.record_len_max.max(large.len() - from);
-            self.append_split_record(now_ms, &large[from..]);
+            self.append_split_record(now_ms, large, from);
         }
         self.next
     }
 
-    /// Appends a record that is too large for one frame, in parts of one frame each.
-    fn append_split_record(&mut self, now_ms: u64, record: &[u8]) {
-        let mut rest = record;
-        while !rest.is_empty() {
-            let (piece, behind) = rest.split_at(rest.len().min(PART_LEN_MAX));
-            rest = behind;
+    /// Appends a record that is too large for one frame, in parts of one frame each. It begins at `from` in `large`.
+    fn append_split_record(&mut self, now_ms: u64, mut large: Vec<u8>, from: usize) {
+        // Cut from the end, so that the parts reuse the record's pages instead of being one more copy of it.
+        let mut rest = Vec::new();
+        for at in (from..large.len()).step_by(PART_LEN_MAX).rev() {
+            rest.push(large.split_off(at));
+            large.shrink_to_fit();
+        }
+        while let Some(piece) = rest.pop() {
             if self.open.len() > FRAME_HEAD_LEN {
                 self.close_open_frame();
                 self.begin_frame(now_ms);
             }
-            put_part(&mut self.open, piece, rest.is_empty());
+            put_part(&mut self.open, &piece, rest.is_empty());
         }
     }
 
