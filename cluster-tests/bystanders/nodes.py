@@ -119,6 +119,13 @@ class Node:
     def peak_bytes(self):
         return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[1]) * 1024
 
+    def private_bytes(self):
+        return int(re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[1]) * 1024
+
+    def tool(self, *words):
+        done = subprocess.run([PROGRAM, *words, "--node", f"127.0.0.1:{self.port}"], capture_output=True, text=True, timeout=240)
+        assert done.returncode == 0, done.stdout + done.stderr
+
     def doctor(self):
         command = [PROGRAM, "doctor", "--node", f"127.0.0.1:{self.port}"]
         return subprocess.run(command, capture_output=True, text=True, timeout=60).stdout

@@ -31,6 +31,14 @@ def ten_kilobytes(rng):
     return rng.randbytes(10_000)
 
 
+def transaction(client, commands):
+    return client.all([["MULTI"], *commands, ["EXEC"]])[-1]
+
+
+def refusals(replies):
+    return {reply for reply in (replies if isinstance(replies, list) else [replies]) if isinstance(reply, Refusal)}
+
+
 class Case(unittest.TestCase):
     def setUp(self):
         began = time.monotonic()
@@ -58,22 +66,28 @@ class Case(unittest.TestCase):
         self.cluster.nodes[0].client(db)("SET", "probe", 1)
         return max(self.cluster.nodes, key=lambda node: b"db%d:" % db in Client(node.port + 1000)("INFO", "keyspace"))
 
-
-class Memory(Case):
     def container(self):
-        """The launcher of a node in a cgroup of 256 MiB."""
+        """The launcher of a node in a cgroup of 256 MiB without swap."""
         own = Path("/proc/self/cgroup").read_text()
-        old = re.search(r":memory:(.*)", own)
-        parent, file = (f"memory{old[1]}", "memory.limit_in_bytes") if old else (own.strip()[3:], "memory.max")
-        cgroup = Path(f"/sys/fs/cgroup/{parent}/rondache-test-{random.getrandbits(32)}")
         try:
-            cgroup.mkdir()
+            if old := re.search(r":memory:(.*)", own):
+                parent, limit, swap = Path(f"/sys/fs/cgroup/memory{old[1]}"), "memory.limit_in_bytes", "memory.swappiness"
+            else:
+                parent, limit, swap = Path(f"/sys/fs/cgroup{own.strip()[3:]}"), "memory.max", "memory.swap.max"
+                # In version 2, a cgroup that has processes cannot limit its children.
+                while "memory" not in (parent / "cgroup.subtree_control").read_text():
+                    parent = parent.parent
+            (cgroup := parent / f"rondache-test-{random.getrandbits(32)}").mkdir()
             self.cluster.callback(cgroup.rmdir)
-            (cgroup / file).write_text(str(256 * MIB))
+            (cgroup / limit).write_text(str(256 * MIB))
+            if (cgroup / swap).exists():
+                (cgroup / swap).write_text("0")
         except OSError as error:
             self.skipTest(f"SKIPPED: needs a cgroup with a memory limit: {error}")
         return ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$0" "$@"']
 
+
+class Memory(Case):
     def test_write_that_can_never_fit_is_refused_before_anything_is_evicted(self):
         for count in (1, 2):
             node = self.start(count, "--maxmemory 64mb")[0]
@@ -129,6 +143,41 @@ class Memory(Case):
         self.assertEqual(bystander.errors, set())
         print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
         self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
+
+    def test_replies_of_transactions_and_scripts_stay_inside_the_container(self):
+        for count in (1, 3):
+            nodes = self.start(count, "--keep {", launcher=self.container)
+            client, value, keys = nodes[0].client(), os.urandom(20_000), [f"{{{tag}}}" for tag in range(12)]
+            client.all(("SET", key, value) for key in keys)
+            client.fill("key", range(12 + 5 * count), ten_kilobytes)
+            repeat = "local all, one = {}, redis.call('GETEX', KEYS[1]) for i = 1, %d do all[i] = one%s end return all"
+            with Bystander(nodes[0]) as bystander:
+                for key in keys[: 2 * count - 1]:
+                    for commands in [
+                        [("GET", key)] * 3000,
+                        [("GETEX", key)] * 3000,
+                        [("EVAL", repeat % (3000, ""), 1, key)],
+                        [("EVAL", repeat % (1900, " .. i"), 1, key)],
+                        [("EVAL", "return #redis.call('MGET', unpack(KEYS))", 2000, *[key] * 2000)],
+                    ]:
+                        self.assertIn("exceeds", str(refusals(transaction(client, [*commands, ("DEL", key)]))))
+                        self.assertEqual(client("EXISTS", key), 1)
+                for commands in [[("GET", key) for key in keys] * 1000, [("MGET", *keys * 1000)]]:
+                    self.assertIn("exceeds", str(refusals(transaction(client, commands))))
+                self.assertIn("exceeds", client("MGET", *keys * 1000))
+                self.assertTrue(transaction(client, [("GET", key) for key in keys] * 30) == [value] * 360)
+            self.assertEqual(bystander.errors, set())
+            print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
+            self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
+            self.cluster.close()
+
+    def test_memory_of_deleted_values_returns_to_the_system(self):
+        for flags in ("", "--maxmemory 1gb"):
+            (node,) = self.start(1, flags)
+            client = node.client()
+            client.fill("key", range(200), lambda rng: rng.randbytes(600))
+            client.all(("DEL", *(f"key:{thousand:06}:{at}" for at in range(1000) if at % 10)) for thousand in range(200))
+            wait_for("the process is small", lambda: node.private_bytes() < node.info("used_memory") + 16 * MIB, 30)
 
     def test_many_readers_of_a_large_value_stay_inside_the_container(self):
         (node,) = self.start(1, launcher=self.container)
@@ -294,6 +343,72 @@ class KeptKeys(Case):
         wait_for("it is reported", lambda: "kept keys fill half" in node.doctor())
         client("LTRIM", "job:new", 0, 100)
         wait_for("there is room", lambda: not isinstance(client(*push), Refusal))
+
+    def test_sessions_are_renewed_while_a_node_is_away_and_doctor_warns_before(self):
+        node, _, last = self.start(3, "--maxmemory 32mb --keep session:")
+        client = node.client()
+        client.fill("session", range(10), kilobyte)
+        self.assertNotIn("largest node away", node.doctor())
+        client.fill("session", range(10, 19), kilobyte)
+        client.all([("HSET", "session:hash", "name", "ann", "visits", 1), ("WAIT", 1, 5000)])
+        wait_for("doctor warns", lambda: "largest node away" in " ".join(node.doctor().split()), 20)
+        self.cluster.kill(last)
+        wait_for("the share is exceeded", lambda: all(node.info("kept_bytes") > 18 * MIB for node in self.cluster.nodes))
+        client.fill("session", range(19), kilobyte)
+        key, script = "session:000000:1", "return redis.call('SET', KEYS[1], ARGV[1])"
+        writes = [("SETEX", key, 99, bytes(1000)), ("EVAL", script, 1, key, bytes(1000)), ("MSET", key, bytes(1000)),
+                  ("HSET", "session:hash", "name", "bob"), ("HINCRBY", "session:hash", "visits", 1)]
+        self.assertEqual(refusals(client.all(writes)) | refusals(transaction(client, writes)), set())
+        for write in [("SET", key, bytes(1001)), ("SET", "session:new", 1), ("HSET", "session:hash", "new", 1),
+                      ("EVAL", "redis.call('HINCRBY', KEYS[1], 'visits', 1) redis.call('HSET', KEYS[1], 1, 1)", 1, "session:hash")]:
+            self.assertIn("OOM", str(client(*write)))
+            self.assertIn("OOM", str(transaction(client, [write])))
+
+    def test_sessions_are_compressed_before_any_is_refused(self):
+        (source,) = self.start(1)
+        source.client().fill("session", range(30), record)
+        source.tool("export", file := source.folder / "backup.rdb")
+        (node,) = self.start(1, "--maxmemory 28mb --keep session:")
+        node.tool("import", file)
+        compressed = node.info("compressed_values")
+        node.client().all([("CONFIG", "SET", "maxmemory", "1gb")])
+        node.client().fill("session", range(30), record)
+        self.assertGreaterEqual(node.info("compressed_values"), compressed)
+        client = self.start(2, "--maxmemory 28mb --keep session:")[0].client()
+        for tag in range(300):
+            self.assertEqual(refusals(transaction(client, [("SET", f"session:{{{tag}}}{at}", record(random)) for at in range(100)])), set())
+
+    def test_keys_that_are_too_large_for_dump_are_exported_in_pieces(self):
+        (copy,), (node,) = self.start(1), self.start(1, "--keep 0 --maxmemory-clients 3mb", launcher=self.container)
+        client, file = node.client(), node.folder / "backup.rdb"
+        for at in range(1000):
+            value = os.urandom(4000)
+            client.all([("RPUSH", "list", value, "same", "same"), ("SADD", "set", value), ("ZADD", "zset", at / 7, value),
+                        ("HSET", "hash", at, value), ("XADD", "stream", "*", at, value), ("APPEND", "string", value)])
+        lines = "EXPIRE list 999, HEXPIRE hash 999 FIELDS 1 7, XGROUP CREATE stream g 0, XREADGROUP GROUP g c COUNT 9 STREAMS stream >"
+        client.all(line.split() for line in lines.split(","))
+        self.assertIsInstance(client("DUMP", "list"), Refusal)
+        node.tool("export", file, "--format", "redis", "--verify")
+        copy.tool("import", file)
+        client("CONFIG", "SET", "maxmemory-clients", 0)
+        for line in ("LRANGE list 0 -1, PEXPIRETIME list, SORT set ALPHA, ZRANGE zset 0 -1 WITHSCORES, HLEN hash, HGET hash 7, "
+                     "HPEXPIRETIME hash FIELDS 2 7 8, XRANGE stream - +, XINFO GROUPS stream, XPENDING stream g, GET string").split(","):
+            self.assertTrue(client(*line.split()) == copy.client()(*line.split()), line)
+
+    def test_export_of_a_large_queue_skips_no_job_while_workers_pop(self):
+        (copy,), (node, _) = self.start(1), self.start(2, "--keep 8", launcher=self.container)
+        jobs, file, job = node.client(8), node.folder / "backup.rdb", lambda at: b"%01000d" % at
+        for first in range(0, 55_000, 100):
+            jobs("RPUSH", "queue", *map(job, range(first, first + 100)))
+        with ThreadPoolExecutor(1) as pool:
+            export, popped = pool.submit(node.tool, "export", file), 0
+            while not export.done() and popped < 20_000:
+                jobs.all([("LPOP", "queue"), ("RPUSH", "queue", job(55_000 + popped))])
+                popped += 1
+            export.result()
+        copy.tool("import", file)
+        saved = list(map(int, copy.client(8)("LRANGE", "queue", 0, -1)))
+        self.assertTrue(saved == sorted(set(saved)) and set(saved) >= set(range(popped, 55_000)))
 
 
 class Time(Case):

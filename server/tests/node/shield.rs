@@ -394,3 +394,22 @@ fn restore_of_a_missing_key_makes_its_token_void() {
     wire.query(&["RESTORE".as_bytes(), b"k", b"0", &dump]);
     wire.assert_reply(&format!("FILL k {token} old EX 100|GET k"), "$-1|$3|new|");
 }
+
+#[test]
+fn kept_keys_are_protected_only_by_a_rule_with_a_prefix_at_least_as_long() {
+    let (_node, mut client) = start_node_with_shield_rule("");
+    redis::cmd("CONFIG").arg(&["SET", "keep", "9 page:kept: page:ruled:"]).exec(&mut client).unwrap();
+    for prefix in ["", "page:ruled:"] {
+        redis::cmd("SHIELD").arg(&["SET", prefix]).exec(&mut client).unwrap();
+    }
+    for (db, key, is_protected) in
+        [(0, "a", true), (9, "a", false), (9, "page:1", true), (0, "page:kept:1", false), (0, "page:ruled:1", true)]
+    {
+        call::<()>(&mut client, &format!("SELECT {db}"));
+        // Under a rule, the value of a load that a deletion has overtaken lives only for seconds.
+        for line in ["GET KEY", "DEL KEY", "SET KEY old EX 1000"] {
+            call::<()>(&mut client, &line.replace("KEY", key));
+        }
+        assert_eq!(call::<i64>(&mut client, &format!("TTL {key}")) < 500, is_protected, "{db} {key}");
+    }
+}
