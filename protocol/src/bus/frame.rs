@@ -10,7 +10,7 @@
 //! Kinds below [`FIRST_POST_HANDSHAKE_KIND`] belong to the handshake. What the others mean depends on the connection's
 //! purpose.
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Bytes before a frame's payload.
 pub const HEADER_LEN: usize = 12;
@@ -96,7 +96,39 @@ impl Header {
 }
 
 fn checksum(kind: u8, flags: u8, payload: &[u8]) -> u32 {
-    (xxh3_64(payload) as u32) ^ u32::from_le_bytes([kind, flags, 0, 0])
+    fold_hash(kind, flags, xxh3_64(payload))
+}
+
+fn fold_hash(kind: u8, flags: u8, hash: u64) -> u32 {
+    (hash as u32) ^ u32::from_le_bytes([kind, flags, 0, 0])
+}
+
+/// A frame whose payload is checked as it arrives, but not stored.
+pub struct SkippedFrame {
+    header: Header,
+    hasher: Box<Xxh3>,
+    /// The bytes of the payload that have not arrived yet.
+    pub missing_len: usize,
+}
+
+impl SkippedFrame {
+    /// Begins behind the header.
+    #[must_use]
+    pub fn new(header: Header) -> Self {
+        Self { header, hasher: Box::default(), missing_len: header.len }
+    }
+
+    /// Takes the next bytes of the payload, `missing_len` at most.
+    ///
+    /// # Errors
+    /// They were the last, and the checksum does not match.
+    pub fn skip(&mut self, bytes: &[u8]) -> Result<(), FrameError> {
+        self.hasher.update(bytes);
+        self.missing_len -= bytes.len();
+        let Header { kind, flags, checksum, .. } = self.header;
+        let is_damaged = self.missing_len == 0 && fold_hash(kind, flags, self.hasher.digest()) != checksum;
+        if is_damaged { Err(FrameError::BadChecksum { kind }) } else { Ok(()) }
+    }
 }
 
 /// Begins a frame at the end of `out`; the payload is appended there, then [`finish`] writes the header.

@@ -159,6 +159,24 @@ impl<'a> Reply<'a> {
         }
     }
 
+    /// Makes a whole payload of the beginning of one. `error` replaces the replies that are incomplete or missing.
+    /// `None`: the table of statuses is incomplete, too.
+    #[must_use]
+    pub fn complete_with(beginning: &'a [u8], error: &[u8]) -> Option<Vec<u8>> {
+        let (mut reader, mut payload, mut from) = (Reader(beginning), Vec::new(), 0);
+        let (id, count) = (reader.u64().ok()?, reader.u32().ok()? as usize);
+        let reply = Self { id, table: reader.take(count.checked_mul(STATUS_ROW_LEN)?).ok()?, replies: reader.0 };
+        let mut encoder = ReplyEncoder::begin(&mut payload, id, count);
+        for (status, len) in reply.statuses_and_lens() {
+            if len > 0 {
+                payload.extend_from_slice(reply.replies.get(from..from + len).unwrap_or(error));
+            }
+            encoder.end_reply(&mut payload, status);
+            from += len;
+        }
+        Some(payload)
+    }
+
     /// The number of replies.
     #[must_use]
     pub fn len(&self) -> usize {

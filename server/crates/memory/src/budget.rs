@@ -185,6 +185,14 @@ impl Memory {
         }
     }
 
+    /// The longest reply that the container allows. It is below `maxmemory-clients`, which would close the connection.
+    pub fn container_reply_len_max(&self) -> usize {
+        match (self.buffer_len_max(), self.client_bytes_max.load(Relaxed) as usize) {
+            (len_max @ usize::MAX, _) | (len_max, 0) => len_max,
+            (len_max, clients) => len_max.min((clients - clients / 16).max(MEDIUM_REQUEST_BYTES_MAX)),
+        }
+    }
+
     /// Whether a buffer of `len` bytes of replies may not grow.
     #[inline]
     pub fn is_reply_full(&self, len: usize) -> bool {
@@ -235,13 +243,11 @@ impl ReplyLimit for Memory {
         // `data_bytes` does not include the reply that is being built, because the meters do not yet count this batch's
         // allocations. So a growing reply cannot raise its own limit.
         let data_bytes = self.meters.sum().dataset_bytes();
-        let clients = Some(self.client_bytes_max.load(Relaxed)).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
-        let in_container = match self.buffer_len_max() {
-            usize::MAX => usize::MAX,
-            // An error is better than a reply for which `maxmemory-clients` closes the connection.
-            len_max => len_max.min(((clients - clients / 16) as usize).max(MEDIUM_REQUEST_BYTES_MAX)),
+        let bytes = match self.client_bytes_max.load(Relaxed) {
+            0 => data_bytes,
+            client_bytes_max => data_bytes.min(client_bytes_max),
         };
-        (REPLY_BYTES_BEYOND_DATASET_MAX + data_bytes.min(clients) as usize).min(in_container)
+        (REPLY_BYTES_BEYOND_DATASET_MAX + bytes as usize).min(self.container_reply_len_max())
     }
 
     /// Measures the process, which also has the replies of other workers and the memory of scripts. Up to two more

@@ -19,7 +19,7 @@ use std::sync::{
 
 use rondache_system::os;
 
-use super::{Memory, budget::PROCESS_OVERHEAD_BYTES};
+use super::Memory;
 
 /// The reserve between the ceiling and the container's limit: the limit divided by this, but at least
 /// `RESERVE_BYTES_MIN`. It covers the program's code, sockets, and data that arrives between two measurements.
@@ -86,8 +86,10 @@ impl Memory {
 
     /// Whether the process can grow by `bytes` now. Always `true` without a container or without `maxmemory`.
     pub fn has_container_room_for(&self, bytes: usize) -> bool {
-        let Some(container) = self.ceiling.container_bytes().filter(|_| self.is_limited()) else { return true };
-        let resident_max = container.saturating_sub(PROCESS_OVERHEAD_BYTES).saturating_sub(bytes as u64);
+        let Some((ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
+            return true;
+        };
+        let resident_max = (ceiling + reserve / 2).saturating_sub(bytes as u64);
         let fits = || os::private_bytes().is_none_or(|resident| resident <= resident_max);
         fits() || self.allocator.get().inspect(|allocator| allocator.return_free_pages(true)).is_some() && fits()
     }

@@ -170,7 +170,9 @@ impl<'e> EntryNode<'e> {
                 }
                 // Allow twice the local reply limit, because other nodes may hold more data than this one.
                 let len_max = || 2 * node.memory.len_max().min(node.memory.forwarded_len_max());
-                if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max) {
+                if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max)
+                    || !node.memory.has_memory_for(remote.replies.len())
+                {
                     remote.fail_all_unsent(ForwardFailure::ReplyTooLarge);
                 }
                 if remote.unresolved == 0 {

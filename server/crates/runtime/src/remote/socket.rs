@@ -23,11 +23,11 @@ use rondache_peers::{
     routing::{Peer, PeerIndex},
 };
 use rondache_protocol::bus::{
-    forward::{Invalidation, kind},
-    frame::{self, Frame},
+    forward::{Invalidation, Reply, kind},
+    frame::{self, Frame, Header, SkippedFrame},
     hello::Purpose,
 };
-use rondache_request::encode::FRAME_LEN_MAX;
+use rondache_request::{encode::FRAME_LEN_MAX, error::CommandError};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -163,9 +163,6 @@ pub fn handle_owner_frame(
     now: Instant,
 ) -> io::Result<()> {
     match frame.kind {
-        kind::REPLY if frame.payload.len() > MEDIUM_REQUEST_BYTES_MAX => {
-            links.on_large_reply_frame(&node.memory, peer, frame.payload, now).map_err(io::Error::other)
-        }
         kind::REPLY => links.on_reply_frame(peer, frame.payload, now).map_err(io::Error::other),
         kind::WRITTEN => links.on_write_positions_frame(frame.payload).map_err(io::Error::other),
         kind::REWRITTEN => links.on_rewritten_request_frame(peer, frame.payload).map_err(io::Error::other),
@@ -203,13 +200,15 @@ const READ_SIZE_MAX: usize = 1024 * 1024;
 /// The received part of an incomplete frame.
 pub(super) struct FrameReassembler {
     pending: Vec<u8>,
+    /// A reply frame for which there is no memory. `pending` has the payload that replaces it.
+    skipped: Option<SkippedFrame>,
     charge: InFlightCharge,
     node: Arc<Node>,
 }
 
 impl FrameReassembler {
     pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { pending: Vec::new(), charge: node.memory.charge(0), node: node.clone() }
+        Self { pending: Vec::new(), skipped: None, charge: node.memory.charge(0), node: node.clone() }
     }
 
     /// Reads once and passes the complete frames to `each`. Most reads go into `scratch`, and bytes are copied only if
@@ -219,7 +218,7 @@ impl FrameReassembler {
         cx: &mut Context<'_>,
         stream: &mut BusStream,
         scratch: &mut [u8],
-        each: impl FnMut(Frame<'_>) -> io::Result<()>,
+        mut each: impl FnMut(Frame<'_>) -> io::Result<()>,
     ) -> Poll<io::Result<()>> {
         if self.pending.is_empty() {
             let len = ready!(poll_read_some(cx, stream, scratch))?;
@@ -228,6 +227,15 @@ impl FrameReassembler {
             if used < len {
                 self.pending = SPARE_FRAME_BUFFER.take();
                 self.pending.extend_from_slice(&bytes[used..]);
+            }
+            return Poll::Ready(Ok(()));
+        }
+        if let Some(skipped) = &mut self.skipped {
+            let room = skipped.missing_len.min(scratch.len());
+            let len = ready!(poll_read_some(cx, stream, &mut scratch[..room]))?;
+            skipped.skip(&scratch[..len]).map_err(io::Error::other)?;
+            if self.skipped.take_if(|skipped| skipped.missing_len == 0).is_some() {
+                each(Frame { kind: kind::REPLY, flags: 0, payload: &std::mem::take(&mut self.pending) })?;
             }
             return Poll::Ready(Ok(()));
         }
@@ -247,8 +255,30 @@ impl FrameReassembler {
         }
         if self.pending.is_empty() {
             SPARE_FRAME_BUFFER.set(std::mem::take(&mut self.pending));
+        } else if self.pending.len() > MEDIUM_REQUEST_BYTES_MAX {
+            self.skipped = self.skip_reply_without_room();
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Gives up an incomplete reply frame unless its rest and one copy of it fit into the container. An owner limits a
+    /// reply only by its own memory, and all owners may reply at once.
+    #[cold]
+    fn skip_reply_without_room(&mut self) -> Option<SkippedFrame> {
+        let (header, beginning) = self.pending.split_first_chunk()?;
+        let header = Header::decode(header, FRAME_LEN_MAX).ok()?;
+        // Other buffers may be copied at the same moment: the batch's earlier replies move when this one is appended.
+        let memory = &self.node.memory;
+        let others = (memory.in_flight_bytes() as usize).saturating_sub(self.charge.bytes());
+        let needed = 2 * header.len - beginning.len() + others.min(memory.buffer_len_max());
+        if header.kind != kind::REPLY || memory.has_container_room_for(needed) {
+            return None;
+        }
+        let mut skipped = SkippedFrame::new(header);
+        skipped.skip(beginning).ok()?;
+        self.pending = Reply::complete_with(beginning, format!("-{}\r\n", CommandError::ReplyTooLarge).as_bytes())?;
+        self.charge.set(0);
+        Some(skipped)
     }
 }
 

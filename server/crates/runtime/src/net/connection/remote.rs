@@ -18,7 +18,7 @@ use rondache_request::{args::Args, keys::Slots};
 
 use super::{Connection, REPLY_BUFFER_RETAINED_MAX};
 use crate::remote::{
-    batch::Kind,
+    batch::{BUFFERED_REPLY_BYTES_MAX, Kind},
     entry::{EntryNode, Progress},
     links::RemoteBatchKey,
     socket::spawn_link_tasks,
@@ -194,7 +194,18 @@ impl Connection {
     /// Removes a complete batch, and sends its replies. Applies its results to the session: the selected database, the
     /// end of a watch, and the written slots. Returns `false` if the connection must be closed.
     fn finish_remote(&mut self, worker: &mut Worker, key: RemoteBatchKey) -> bool {
-        let Some(remote) = worker.links.remove(key) else { return false };
+        let Some(mut remote) = worker.links.remove(key) else { return false };
+        if remote.replies.len() > BUFFERED_REPLY_BYTES_MAX {
+            let memory = &self.node.memory;
+            // Requests that ran here have counted the batch's replies as the worker's buffer.
+            self.remote_charge.set(remote.memory_usage());
+            memory.note_reply_buffer_size(worker.out.capacity());
+            if remote.items.len() > 1 {
+                remote.drop_reads_until(|len| {
+                    len <= memory.container_reply_len_max() && memory.has_container_room_for(2 * len)
+                });
+            }
+        }
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
         if remote.may_outlast_request_deadline() && remote.items.first().is_some_and(|pop| pop.is_write) {

@@ -643,6 +643,21 @@ impl RemoteBatch {
         out.extend_from_slice(self.local.get(copied..).unwrap_or_default());
     }
 
+    /// Fails reads, the last one first, until `fits` accepts the length of the remaining replies. Each owner has only
+    /// limited its own part of them.
+    #[cold]
+    pub(crate) fn drop_reads_until(&mut self, fits: impl Fn(usize) -> bool) {
+        let mut bytes = self.replies.len();
+        let bytes_max = (0..=bytes).rev().step_by(BUFFERED_REPLY_BYTES_MAX).find(|bytes| fits(*bytes)).unwrap_or(0);
+        for item in self.items.iter_mut().rev().filter(|item| !item.is_write) {
+            if let State::Done { len, .. } = item.state
+                && bytes > bytes_max
+            {
+                (item.state, bytes) = (State::Failed(ForwardFailure::ReplyTooLarge), bytes.saturating_sub(len));
+            }
+        }
+    }
+
     /// The number of leading requests whose replies can be sent while later requests are still open.
     pub(crate) fn ready_prefix_len(&self) -> usize {
         let is_open = |item: &&RemoteRequest| matches!(item.state, State::Waiting | State::Sent { .. });

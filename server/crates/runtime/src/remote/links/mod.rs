@@ -14,7 +14,7 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use rondache_memory::{Memory, budget::SMALL_BUFFER_BYTES_MAX};
+use rondache_memory::Memory;
 use rondache_peers::routing::{PeerIndex, Route, Routing};
 use rondache_protocol::{
     bus::{
@@ -24,7 +24,7 @@ use rondache_protocol::{
     },
     command::Merge,
 };
-use rondache_request::{encode::FRAME_LEN_MAX, error::CommandError, failure::ForwardFailure, keys::SlotSet};
+use rondache_request::{encode::FRAME_LEN_MAX, failure::ForwardFailure, keys::SlotSet};
 use rondache_store::keyspace::WrittenSlot;
 use rondache_system::clock;
 use smallvec::SmallVec;
@@ -807,32 +807,6 @@ fn assign_replies(
 }
 
 impl Links {
-    /// As [`Links::on_reply_frame`], but errors replace the frame's long replies if there is no memory for the copies
-    /// that are made of the batch's replies. Each owner has only limited its own part of them.
-    #[cold]
-    pub(crate) fn on_large_reply_frame(
-        &mut self,
-        memory: &Memory,
-        peer: PeerIndex,
-        payload: &[u8],
-        now: Instant,
-    ) -> Result<(), BadReply> {
-        let reply = Reply::decode(payload)?;
-        let batch = self.batch_mut(RemoteBatchKey::from_frame_id(reply.id).0);
-        if memory.has_container_room_for(2 * (payload.len() + batch.map_or(0, |it| it.replies.len() + it.local.len())))
-        {
-            return self.on_reply_frame(peer, payload, now);
-        }
-        let (mut rest, mut shorter) = (reply.bytes(), Vec::new());
-        let mut encoder = forward::ReplyEncoder::begin(&mut shorter, reply.id, reply.len());
-        let error = format!("-{}\r\n", CommandError::ReplyTooLarge);
-        for (status, len) in reply.statuses_and_lens() {
-            shorter.extend(rest.split_off(..len).filter(|_| len <= SMALL_BUFFER_BYTES_MAX).unwrap_or(error.as_bytes()));
-            encoder.end_reply(&mut shorter, status);
-        }
-        self.on_reply_frame(peer, &shorter, now)
-    }
-
     /// Handles a reply frame from a peer.
     ///
     /// # Errors
