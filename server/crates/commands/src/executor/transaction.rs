@@ -79,7 +79,7 @@ impl Executor<'_, '_> {
         Ok(place)
     }
 
-    /// `EXEC`: executes the queue with all of its shards locked. Leaves it queued if it must run elsewhere or later.
+    /// `EXEC`: executes the queue with all of its shards locked. Leaves it queued if it cannot run here and now.
     pub(super) fn exec(&mut self, session: &mut Session, out: &mut Vec<u8>) -> Result<Outcome, CommandError> {
         let Some(transaction) = session.transaction.take() else {
             return Err(CommandError::err("EXEC without MULTI"));
