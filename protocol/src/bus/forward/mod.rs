@@ -56,6 +56,8 @@ pub mod kind {
     /// A blocked request's [rank](super::Preface::turn) among the waiting clients, so that the request keeps its rank
     /// if the slot moves.
     pub const TURN: u8 = 0x1a;
+    /// A client's connection has ended, and its leases with it. The payload is that of [`RELEASE`].
+    pub const ENDED: u8 = 0x1b;
 }
 
 /// A frame's payload is malformed.

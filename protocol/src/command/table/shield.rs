@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .spread(Spread::AllSlots(Merge::Flushed))
         .docs("Deletes all keys that begin with a prefix, in small steps.", "O(N) for all N keys of the database"),
     command("release", -3, Group::String)
-        .syntax("key token [ABSENT seconds]")
+        .syntax("key token [ABSENT seconds | FAILED]")
         .flags(&[F::WRITE, F::FAST, F::INVALIDATES])
         .acl(&[C::STRING])
         .keys(&[K::one(1, &[A::RW, A::UPDATE])])

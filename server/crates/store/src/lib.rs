@@ -85,6 +85,8 @@ pub struct Store {
     stand_in: OnceLock<fn()>,
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
+    /// Connections that have ended lately, and may have held leases.
+    ended_holders: parking_lot::Mutex<std::collections::VecDeque<u32>>,
     enlarged_shards: shield::records::EnlargedShardCounter,
     invalidated: shield::prefixes::InvalidatedPrefixes,
     /// The number of nodes that share the slots, for limits that apply to the whole cluster.
@@ -112,6 +114,7 @@ impl Store {
             is_overdue: AtomicBool::new(false),
             stand_in: OnceLock::new(),
             has_tokens: AtomicBool::new(false),
+            ended_holders: Default::default(),
             invalidated: Default::default(),
             enlarged_shards: shield::records::EnlargedShardCounter::default(),
             owners: AtomicU32::new(1),

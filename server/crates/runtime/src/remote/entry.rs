@@ -37,7 +37,7 @@ use rondache_protocol::{
         identity::WriteId,
         replicate::SlotPosition,
     },
-    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge},
+    command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, index_of},
     resp::{request::RequestParser, writer::ReplyLimit},
 };
 use rondache_request::{
@@ -435,6 +435,11 @@ impl RemoteRequestCollector for RemoteBatch {
         };
         let new_request = match spec {
             Some(spec) if executor.ks.is_shielding() => with_shield_reader(executor, spec, planned, new_request, self),
+            // The owner must know the holder of a lease, also if this node has never given one.
+            _ if planned.index == Some(const { index_of("fetch") }) && client == 0 => {
+                let request_options = RequestOptions { reader: session.client.id, ..new_request.request_options };
+                NewRequest { request_options, ..new_request }
+            }
             _ => new_request,
         };
         self.may_enter_slow_log |= spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));

@@ -239,6 +239,9 @@ impl LinkServer {
             kind::RELEASE => {
                 forward::decode_release(frame.payload).map(|id| self.release(id)).map_err(io::Error::other)
             }
+            kind::ENDED => forward::decode_release(frame.payload)
+                .map(|id| self.node.store.end_leases_of(id))
+                .map_err(io::Error::other),
             kind::PUBLISH => deliver_published_message(&self.node, frame.payload),
             kind::TRACK => {
                 let tracking = &self.node.hub.tracking;

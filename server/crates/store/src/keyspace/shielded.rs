@@ -27,6 +27,23 @@ const WAITERS_MAX: usize = 4096;
 /// overwrite.
 const UNDOABLE_REMOVALS_MAX: usize = 256;
 
+/// The number of ended connections that are remembered. The leases of older ones last until they expire.
+const ENDED_HOLDERS_MAX: usize = 1024;
+
+/// A client's id in load records. 32 bits are enough to tell the clients of one key apart.
+fn holder_id(client: u64) -> u32 {
+    (client.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
+}
+
+impl Store {
+    /// Lets the next FETCH of each key take over the lease of this client, whose connection has ended.
+    pub fn end_leases_of(&self, client: u64) {
+        let mut ended = self.ended_holders.lock();
+        ended.truncate(ENDED_HOLDERS_MAX - 1);
+        ended.push_front(holder_id(client));
+    }
+}
+
 /// The client that stores a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriterKind {
@@ -291,8 +308,7 @@ impl<'s> Keyspace<'s> {
         let waiters = self.shard(key.shard()).waiters.as_ref().map_or(0, |waiters| waiters.queue_len(db, key.bytes));
         let limit_ms = fetch.and_then(|fetch| fetch.wait_ms).unwrap_or(rule.options.queue_wait_ms());
         let reader = Reader {
-            // 32 bits are enough to tell the clients of one key apart.
-            id: (client.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32,
+            id: holder_id(client.id),
             wait_ms: match client.patience {
                 LoadWaitMode::None => 0,
                 _ if waiters >= WAITERS_MAX && client.waited_ms == 0 => 0,
@@ -303,9 +319,10 @@ impl<'s> Keyspace<'s> {
         };
         let times =
             RuleTimes { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), ..times };
+        let ended = &self.store.ended_holders;
         let load = self.load_record_or_insert(key, rule)?;
         if reader.has_token
-            && let Some(lease) = load.take_tokenless_lease()
+            && let Some(lease) = load.take_lease_for_fetch(|holder| ended.lock().contains(&holder))
         {
             tally.end_load(lease, LoadEnd::Exchanged, lease_ms, now);
         }
@@ -626,6 +643,11 @@ impl<'s> Keyspace<'s> {
             self.record_effect(key, &[b"DEL", key.bytes]);
         }
         self.shield.is_invalidating = true;
+    }
+
+    /// Records that a load has failed. Until the key is written, each FETCH then gets a token without waiting.
+    pub fn note_failed_load(&mut self, key: &Key<'_>, token: Token) {
+        self.load_record_mut(key).into_iter().for_each(|load| load.note_failure(token));
     }
 
     /// Ends a load without a value, so that another client can load. With `absent_ms`, deletes any old value and

@@ -31,7 +31,7 @@ pub const OWN_LEASE_WAIT_MS: u32 = 25;
 
 bitflags! {
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    struct LoadFlags: u8 {
+    struct LoadFlags: u16 {
         /// A lease was given, and no value has arrived since.
         const LEASED = 1;
         /// The lease was granted by FETCH and has a token. Only FILL completes its load.
@@ -49,6 +49,8 @@ bitflags! {
         const CHANGED_DURING_LOAD = 1 << 6;
         /// The last nil was that of a GET, and not of EXISTS or a read of a hash.
         const LAST_MISS_WAS_GET = 1 << 7;
+        /// A load has failed since the key was last written.
+        const FAILED = 1 << 8;
     }
 }
 
@@ -294,10 +296,20 @@ impl LoadRecord {
         }
     }
 
-    /// Ends and returns the lease if a plain GET got it. FETCH calls this first: a client may send GET and then FETCH,
-    /// and would otherwise wait for its own lease.
-    pub(crate) fn take_tokenless_lease(&mut self) -> Option<Lease> {
-        let lease = self.lease().filter(|lease| !lease.has_token)?;
+    /// Records that the load with this token has failed.
+    pub(crate) fn note_failure(&mut self, token: Token) {
+        if self.accepts(token) {
+            self.flags |= LoadFlags::FAILED;
+        }
+    }
+
+    /// Ends and returns the lease if a FETCH should not wait for it:
+    /// - A plain GET got it. A client may send GET and then FETCH, and would wait for itself.
+    /// - The connection of its holder `has_ended`.
+    /// - A load has failed. The clients would otherwise fail one after the other.
+    pub(crate) fn take_lease_for_fetch(&mut self, has_ended: impl FnOnce(u32) -> bool) -> Option<Lease> {
+        let has_failed = self.flags.contains(LoadFlags::FAILED);
+        let lease = self.lease().filter(|lease| !lease.has_token || has_failed || has_ended(self.holder))?;
         self.flags -= LoadFlags::LEASED;
         Some(lease)
     }
@@ -344,7 +356,7 @@ impl LoadRecord {
 
     /// Invalidates all tokens issued so far. Also forgets a client's report that the origin has no value.
     pub(crate) fn invalidate_tokens(&mut self) {
-        self.flags -= LoadFlags::ABSENT;
+        self.flags -= LoadFlags::ABSENT | LoadFlags::FAILED;
         self.version = self.version.wrapping_add(1);
     }
 

@@ -68,8 +68,10 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !ctx.waiting.is_in_transaction_or_script() {
         ctx.require_owner(&key)?;
     }
-    let verdict =
-        if ctx.waiting.is_in_transaction_or_script() { None } else { ctx.ks.fetch(&key, ctx.reading_client(), fetch) };
+    // The node's first FETCH turns the shield on, so it comes without a reader.
+    let mut client = ctx.reading_client();
+    client.id = if client.id == 0 { ctx.session.client.id } else { client.id };
+    let verdict = if ctx.waiting.is_in_transaction_or_script() { None } else { ctx.ks.fetch(&key, client, fetch) };
     note_shield_verdict(ctx, &key, verdict);
     let (token, missing_ms) = match verdict {
         Some(ReadVerdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
@@ -120,10 +122,11 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `RELEASE key token [ABSENT seconds]`
+/// `RELEASE key token [ABSENT seconds | FAILED]`
 ///
 /// Ends a load that brings no value, so that another client can load the key. With `ABSENT`, FETCH replies for that
-/// time that the origin has no value. Replies with 0 if the token is no longer valid.
+/// time that the origin has no value. With `FAILED`, clients no longer wait for each other until the key is written.
+/// Replies with 0 if the token is no longer valid.
 ///
 /// `RELEASE key ALL` deletes the key, which invalidates all its tokens, and replies with 1. Unlike DEL, it waits for a
 /// replica's acknowledgement even if no shield rule covers the key.
@@ -136,6 +139,10 @@ pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             return Ok(());
         }
         3 => None,
+        4 if args.is(3, "FAILED") => {
+            parse_token(args).into_iter().for_each(|token| ctx.ks.note_failed_load(&key, token));
+            None
+        }
         5 if args.is(3, "ABSENT") => {
             let seconds = args.integer_at_least(4, 1, "ERR invalid expire time in 'release' command")?;
             Some(seconds.unsigned_abs().saturating_mul(1000).min(NEGATIVE_CACHE_TTL_MS_MAX))

@@ -526,6 +526,11 @@ impl Connection {
 
     /// Removes the client's state at other nodes and in the store.
     fn release_client_state(&mut self, worker: &mut Worker) {
+        // A shared connection lasts as long as its process. Other clients may load, and FILL on a new connection.
+        if self.session.modes.is_shared {
+            self.node.store.end_leases_of(self.session.client.id);
+            worker.links.end_leases_of(self.session.client.id);
+        }
         if self.session.remote.is_held {
             worker.links.release_client_state(self.session.client.id);
         }

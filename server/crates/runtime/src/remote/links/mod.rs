@@ -118,6 +118,13 @@ impl Links {
         }
     }
 
+    /// Ends a client's leases at all other nodes.
+    pub(crate) fn end_leases_of(&mut self, client: u64) {
+        for peer in (0..self.links.len() as u16).map(PeerIndex) {
+            self.send_to_state_holder(peer, kind::ENDED, &client.to_le_bytes());
+        }
+    }
+
     /// Unblocks a client at the nodes where it is blocked.
     pub(crate) fn unblock(&mut self, client: u64, with_error: bool) {
         let mut payload = client.to_le_bytes().to_vec();
