@@ -51,6 +51,11 @@ impl Attempts {
         self.redirects == 0 && self.retries == 0
     }
 
+    /// Whether a redirection has named the node for the next attempt.
+    pub(crate) fn is_redirected(&self) -> bool {
+        self.target.is_some()
+    }
+
     /// Whether the next attempt must begin with [`ASKING`]. Call this once for each attempt.
     #[inline]
     pub(crate) fn take_asking(&mut self) -> bool {
@@ -67,15 +72,16 @@ impl Attempts {
             return topology.next_entry_node(None).cloned();
         }
         let owner = slot.and_then(|slot| topology.owner(slot));
+        let is_usable = |owner: &Arc<NodeLink>| !topology.entry_nodes_forward || owner.is_responsive();
         match (owner, &self.avoid) {
-            // Use the owner unless its circuit breaker is open and another node can forward the request.
-            (Some(owner), None) if !topology.entry_nodes_forward || !owner.is_blocked_by_breaker() => {
-                Some(owner.clone())
-            }
+            // Use the owner unless it is not known to reply, and another node can forward the request.
+            (Some(owner), None) if is_usable(owner) => Some(owner.clone()),
             (Some(owner), None) => topology.next_entry_node(topology.main_addr_of(&owner.addr).as_ref()).cloned(),
             // If the last attempt failed at the owner, try another node. But nodes that do not forward requests can
             // only redirect to the owner. With such nodes, return to the owner from the second retry on.
-            (Some(owner), Some(avoid)) if owner.addr != *avoid || !topology.entry_nodes_forward && self.retries > 1 => {
+            (Some(owner), Some(avoid))
+                if owner.addr != *avoid && is_usable(owner) || !topology.entry_nodes_forward && self.retries > 1 =>
+            {
                 Some(owner.clone())
             }
             (_, avoid) => {

@@ -10,6 +10,7 @@ use crate::{
     local::LocalExecutor,
     policy::{HedgeConfig, ReadPolicy},
     refresh::discover_topology,
+    runtime::clamp_duration,
 };
 
 /// The settings of a new client. [`Client::builder`] creates them.
@@ -135,20 +136,20 @@ impl ClientBuilder {
     /// Sets how long a call may take, including retries. Default 3 s. [`Client::with_deadline`] changes it for some
     /// calls.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.config.deadline = deadline;
+        self.config.deadline = clamp_duration(deadline);
         self
     }
 
     /// Sets how long one attempt of a call may take before the client tries another node. Default 1 s. This applies
     /// only to reads. A write waits until its deadline, because its first attempt could still run.
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
-        self.config.attempt_timeout = timeout;
+        self.config.attempt_timeout = clamp_duration(timeout);
         self
     }
 
     /// Sets how long connecting may take, including TLS and login. Default 1 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.config.link.connect_timeout = timeout;
+        self.config.link.connect_timeout = clamp_duration(timeout);
         self
     }
 
@@ -156,13 +157,13 @@ impl ClientBuilder {
     /// It must be longer than the slowest command. Blocking commands, and `INVALIDATE` or a flush outside a pipeline,
     /// may take longer: they wait on a separate connection while the node replies to `PING`.
     pub fn silence_max(mut self, silence: Duration) -> Self {
-        self.config.link.silence_max = silence;
+        self.config.link.silence_max = clamp_duration(silence);
         self
     }
 
     /// Sets the time without traffic after which a connection is tested with `PING`. Default 15 s.
     pub fn keepalive(mut self, interval: Duration) -> Self {
-        self.config.link.keepalive = interval;
+        self.config.link.keepalive = clamp_duration(interval);
         self
     }
 
@@ -209,7 +210,7 @@ impl ClientBuilder {
 
     /// Sets how often the client reads the slot table when nothing suggests that it has changed. Default 30 s.
     pub fn refresh_interval(mut self, interval: Duration) -> Self {
-        self.config.refresh_interval = interval;
+        self.config.refresh_interval = clamp_duration(interval);
         self
     }
 
@@ -274,6 +275,10 @@ impl ClientBuilder {
     }
 
     fn build_unconnected(self) -> Result<Client, ConfigError> {
+        #[cfg(feature = "tls")]
+        if self.config.link.tls && self.config.link.tls_config.is_none() && self.error.is_none() {
+            return self.tls(Arc::new(crate::conn::tls::config_from_system_roots()?)).build_unconnected();
+        }
         match self.error {
             Some(error) => Err(error),
             None => self

@@ -106,7 +106,7 @@ impl Inner {
         let outcome = self.send(link, payload, until).await;
         let took = now.elapsed();
         link.metrics.record(cmd.command_table_index(), took, outcome.as_ref().is_ok_and(Outcome::is_ok));
-        self.record_in_breaker(link, &outcome, took);
+        self.note_if_silent(link, &outcome, took);
         match outcome {
             Ok(Outcome::One(value)) => reply_to_result(value),
             Ok(Outcome::Many(mut values)) => reply_to_result(values.pop().unwrap_or(Value::Null)),
@@ -115,22 +115,14 @@ impl Inner {
         }
     }
 
-    /// Records a result in the node's circuit breaker. Only timeouts count as failures, because lost and refused
-    /// connections have their own back-off. A timeout before half of `attempt_timeout` does not count: it shows a short
-    /// deadline, not a slow node.
+    /// Lets later calls avoid a node that has not replied in time. A timeout before half of `attempt_timeout` does not
+    /// count: it shows a short deadline, not a slow node.
     #[inline]
-    pub(crate) fn record_in_breaker(&self, link: &NodeLink, outcome: &Result<Outcome, Refusal>, took: Duration) {
-        match outcome {
-            Ok(Outcome::One(_) | Outcome::Many(_)) if link.breaker.has_no_recent_failures() => {}
-            Ok(Outcome::One(_) | Outcome::Many(_)) => {
-                link.breaker.record_success(Instant::now());
-            }
-            Ok(Outcome::Failed(failure))
-                if failure.is_timeout_after_send() && took * 2 >= self.config.attempt_timeout =>
-            {
-                link.breaker.record_failure(Instant::now(), &mut fastrand::Rng::new());
-            }
-            Ok(Outcome::Failed(_)) | Err(_) => {}
+    pub(crate) fn note_if_silent(&self, link: &NodeLink, outcome: &Result<Outcome, Refusal>, took: Duration) {
+        if matches!(outcome, Ok(Outcome::Failed(failure)) if failure.is_timeout_after_send())
+            && took * 2 >= self.config.attempt_timeout
+        {
+            link.note_timeout();
         }
     }
 

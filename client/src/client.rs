@@ -12,6 +12,7 @@ use crate::{
     convert::FromValue,
     error::ClientError,
     inner::{Inner, State},
+    runtime::clamp_duration,
     trace,
 };
 
@@ -41,7 +42,7 @@ impl Client {
     /// including retries.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        Self { inner: self.inner.clone(), deadline }
+        Self { inner: self.inner.clone(), deadline: clamp_duration(deadline) }
     }
 
     /// Sends a command to the owner of its keys, and returns the reply.

@@ -190,7 +190,7 @@ impl Inner {
         let outcomes = join_all(sent).await;
         let (mut again, mut pause) = (Vec::new(), Duration::ZERO);
         for (group, (outcome, after, latency)) in groups.into_iter().zip(outcomes) {
-            self.record_in_breaker(&group.link, &outcome, latency);
+            self.note_if_silent(&group.link, &outcome, latency);
             let name = group.link.name();
             let (mut replies, error) = match outcome {
                 Ok(Outcome::Many(replies)) => (replies, ClientError::Closed),
@@ -265,7 +265,8 @@ impl Inner {
 
     fn group_by_node(&self, entries: &mut [BatchEntry<'_>], pending: &[usize]) -> Vec<NodeBatch> {
         let mut groups: Vec<NodeBatch> = Vec::new();
-        let mut keyless: Option<Arc<NodeLink>> = None;
+        // All commands for one owner take the same way, so that they keep their order. So do those without keys.
+        let mut ways: Vec<(_, Arc<NodeLink>)> = Vec::new();
         let topology = self.topology();
         // Use replicas only if the whole pipeline is read-only: a read must see the pipeline's earlier writes.
         let reads_replicas = self.reads_replicas() && entries.iter().all(|entry| entry.cmd.is_read_only());
@@ -273,22 +274,23 @@ impl Inner {
             let Some(entry) = entries.get_mut(*place) else {
                 continue;
             };
-            // On their first attempt, all commands without keys go to one node: the one chosen for the first of them.
-            let target = match (&keyless, entry.slot) {
-                (Some(link), None) if entry.attempts.is_first() => Some(link.clone()),
-                (_, Some(slot)) if reads_replicas && entry.attempts.is_first() => {
-                    self.choose_read_node(&topology, slot)
+            let (owner, is_redirected) =
+                (entry.slot.and_then(|slot| topology.owner(slot)).map(Arc::as_ptr), entry.attempts.is_redirected());
+            let replica = entry.slot.filter(|_| reads_replicas && entry.attempts.is_first());
+            let target = replica.and_then(|slot| self.choose_read_node(&topology, slot)).or_else(|| {
+                let link = entry.attempts.next_target(&topology, entry.slot)?;
+                match ways.iter().find(|(to, _)| *to == owner) {
+                    _ if is_redirected => {}
+                    Some((_, earlier)) => return Some(earlier.clone()),
+                    None => ways.push((owner, link.clone())),
                 }
-                _ => entry.attempts.next_target(&topology, entry.slot),
-            };
+                Some(link)
+            });
             entry.is_asking = entry.attempts.take_asking();
             let Some(link) = target else {
                 entry.result = Some(Err(ClientError::Closed));
                 continue;
             };
-            if entry.slot.is_none() {
-                keyless.get_or_insert_with(|| link.clone());
-            }
             match groups.iter_mut().find(|group| Arc::ptr_eq(&group.link, &link)) {
                 Some(group) => group.places.push(*place),
                 None => groups.push(NodeBatch { link, places: vec![*place] }),

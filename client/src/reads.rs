@@ -9,7 +9,7 @@ use crate::{
     attempts::Attempts,
     error::ClientError,
     inner::Inner,
-    policy::{BreakerState, Candidate, RaceWinner, ReadPolicy},
+    policy::{Candidate, RaceWinner, ReadPolicy},
     topology::{NodeLink, ReadNode, Topology},
 };
 
@@ -19,10 +19,9 @@ type FailedAttempt = (Arc<NodeLink>, ClientError);
 impl Inner {
     fn candidate(&self, reader: ReadNode<'_>, now: Instant) -> Candidate {
         let ReadNode { link, traits, is_owner } = reader;
-        let is_open = !link.breaker.is_closed_relaxed() && link.breaker.state(now) == BreakerState::Open;
         Candidate {
             is_owner,
-            is_available: !is_open && !link.is_down(),
+            is_available: link.is_responsive(),
             is_same_zone: self.config.zone.is_some() && self.config.zone.as_deref() == traits.zone.as_deref(),
             weight: traits.weight,
             outstanding: link.load.outstanding(),
@@ -41,7 +40,7 @@ impl Inner {
         let now = Instant::now();
         let (links, candidates) = self.candidates(topology, slot, now);
         let chosen = self.selector.choose(&candidates, &mut fastrand::Rng::new())?;
-        links.get(chosen).cloned()
+        links.get(chosen).filter(|link| link.is_responsive()).cloned()
     }
 
     fn candidates(&self, topology: &Topology, slot: u16, now: Instant) -> (Vec<Arc<NodeLink>>, Vec<Candidate>) {
@@ -62,7 +61,7 @@ impl Inner {
         let Some(chosen) = self.selector.choose(&candidates, &mut rng) else {
             return self.call_with_retries(cmd, Some(slot), started, deadline).await;
         };
-        let Some(first) = links.get(chosen) else {
+        let Some(first) = links.get(chosen).filter(|link| link.is_responsive()) else {
             return self.call_with_retries(cmd, Some(slot), started, deadline).await;
         };
         self.retry_budget.deposit();

@@ -142,7 +142,19 @@ impl Drop for RefreshTask {
 /// cluster, the client switches to that cluster.
 pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration) -> Result<Topology, ClientError> {
     let mut failures = match fetch_topology_from_any_node(inner).await {
-        Ok(topology) => return Ok(topology),
+        Ok(topology) => {
+            // Give the listed nodes a moment to connect, so that the first calls need no detour.
+            let until = Instant::now() + ASK_NEXT_NODE_AFTER;
+            let connecting = || topology.nodes.iter().filter(|node| !node.is_responsive() && !node.is_down()).count();
+            while (topology.entry_nodes_forward || inner.reads_replicas())
+                && !inner.is_ready()
+                && connecting() > 0
+                && Instant::now() < until
+            {
+                sleep(Duration::from_millis(1)).await;
+            }
+            return Ok(topology);
+        }
         Err(failures) => failures,
     };
     let is_silent = |(_, error): &(_, ClientError)| match error {

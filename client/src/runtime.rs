@@ -1,6 +1,6 @@
 //! The runtime for the client's background tasks: the connections, and the refresh of the topology.
 
-use std::future::pending;
+use std::{future::pending, pin::pin, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -30,6 +30,23 @@ impl TaskSpawner {
         handle.spawn(task);
         Ok(())
     }
+}
+
+/// Limits a duration to some decades, so that sums of times cannot overflow.
+pub(crate) fn clamp_duration(duration: Duration) -> Duration {
+    duration.min(Duration::from_secs(1 << 30))
+}
+
+/// Returns `None` if `work` takes longer than `limit`. A stall of this process counts for a quarter of the limit at
+/// most, so that it is not blamed on a node whose reply is already there.
+pub(crate) async fn timeout_while_running<T>(limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = pin!(work);
+    for _ in 0..4 {
+        if let Ok(done) = tokio::time::timeout(limit / 4, &mut work).await {
+            return Some(done);
+        }
+    }
+    None
 }
 
 /// Tests whether a runtime has shut down, by spawning a task and seeing whether it is dropped at once. Call it rarely.

@@ -1,14 +1,26 @@
 //! The builder of a `Table`: a typed cache that loads missing values from the origin.
 
-use std::{collections::HashMap, fmt::Display, hash::Hash, marker::PhantomData, sync::Arc, time::Duration};
+use std::{collections::HashMap, fmt::Debug, hash::Hash, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
     codec::{Codec, MessagePack, OptionCodec},
-    envelope::clamp_duration,
+    key::TableKey,
     load::{Settings, TableState},
     shared::CacheState,
     table::Table,
 };
+use crate::runtime::clamp_duration;
+
+/// What a loader returns: a future of `Result<V, E>` that can run in a task of its own.
+#[diagnostic::on_unimplemented(
+    message = "a loader must return a future of `Result<{V}, {E}>`, not `{Self}`",
+    note = "write `|key| async move {{ Ok(…) }}`, or pass an `async fn` that takes the key by value",
+    note = "to use a pool or other state, write `.loader_with(pool, |pool, key| async move {{ … }})`"
+)]
+pub trait Loading<V, E>: Future<Output = Result<V, E>> + Send + 'static {}
+
+#[diagnostic::do_not_recommend]
+impl<V, E, F: Future<Output = Result<V, E>> + Send + 'static> Loading<V, E> for F {}
 
 /// The settings of a new table, from [`Cache::table`](super::Cache::table). `loader` or `batch_loader` builds the
 /// table.
@@ -20,18 +32,19 @@ use super::{
 ///   │  returned              │ returned and refreshed │ returned only if a load fails  │  gone
 /// ```
 #[must_use = "a builder does nothing until it gets a loader"]
-pub struct TableBuilder<V, C = MessagePack> {
+pub struct TableBuilder<K, V, C = MessagePack> {
     cache: Arc<CacheState>,
-    settings: Settings<V>,
+    settings: Settings<K, V>,
     codec: PhantomData<C>,
 }
 
-impl<V, C> TableBuilder<V, C> {
+impl<K, V, C> TableBuilder<K, V, C> {
     pub(super) fn new(cache: Arc<CacheState>, name: &str, ttl: Duration) -> Self {
         let settings = Settings {
             name: name.to_owned(),
             ttl,
             ttl_of: None,
+            tags: None,
             stale_while_revalidate: None,
             stale_if_error: None,
             load_timeout: Duration::from_secs(10),
@@ -46,6 +59,13 @@ impl<V, C> TableBuilder<V, C> {
     /// millisecond. If a connection fails without notice, an old value is returned for at most a second.
     pub fn local(mut self, entries: u64) -> Self {
         self.settings.local_entries = entries;
+        self
+    }
+
+    /// Names up to eight things that the value of a key depends on. [`Cache::invalidate_tags`](super::Cache::invalidate_tags)
+    /// then invalidates it. A table with tags uses no [local memory](Self::local).
+    pub fn tags<T: IntoIterator<Item: Into<String>>>(mut self, tags: impl Fn(&K) -> T + Send + Sync + 'static) -> Self {
+        self.settings.tags = Some(Box::new(move |key| tags(key).into_iter().map(Into::into).collect()));
         self
     }
 
@@ -82,20 +102,20 @@ impl<V, C> TableBuilder<V, C> {
     }
 
     /// Sets the encoding of values: [`Json`](super::Json), [`Raw`](super::Raw) or your own. Default: [`MessagePack`].
-    pub fn codec<D>(self, _codec: D) -> TableBuilder<V, D> {
+    pub fn codec<D>(self, _codec: D) -> TableBuilder<K, V, D> {
         TableBuilder { cache: self.cache, settings: self.settings, codec: PhantomData }
     }
 }
 
-impl<V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<V, C> {
+impl<K, V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<K, V, C> {
     /// Completes the table with a function that loads one value. The function runs in its own task.
     ///
-    /// Different keys must format as different strings ([`Display`]). Use `Option` as the value if a key may not exist.
-    pub fn loader<K, E, F>(self, load: impl Fn(K) -> F + Send + Sync + 'static) -> Table<K, V, E>
+    /// Use `Option` as the value if a key may not exist.
+    pub fn loader<E, F, const N: usize>(self, load: impl Fn(K) -> F + Send + Sync + 'static) -> Table<K, V, E>
     where
-        K: Display + Clone + Send + Sync + 'static,
-        E: Send + Sync + 'static,
-        F: Future<Output = Result<V, E>> + Send + 'static,
+        K: TableKey<N> + Clone + Send + Sync + 'static,
+        E: Debug + Send + Sync + 'static,
+        F: Loading<V, E>,
     {
         Table::new(TableState::new::<C>(
             self.cache,
@@ -106,20 +126,35 @@ impl<V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<V, C> {
             }),
         ))
     }
+
+    /// Like [`loader`](Self::loader), but each call also gets a clone of `state`, such as a pool of connections.
+    pub fn loader_with<S, E, F, const N: usize>(
+        self,
+        state: S,
+        load: impl Fn(S, K) -> F + Send + Sync + 'static,
+    ) -> Table<K, V, E>
+    where
+        S: Clone + Send + Sync + 'static,
+        K: TableKey<N> + Clone + Send + Sync + 'static,
+        E: Debug + Send + Sync + 'static,
+        F: Loading<V, E>,
+    {
+        self.loader(move |key| load(state.clone(), key))
+    }
 }
 
-impl<T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<Option<T>, C> {
+impl<K, T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<K, Option<T>, C> {
     /// Completes the table with a function that loads many values at once. The function returns keys with their values,
     /// in any order. A key that it leaves out has the value `None`. Each call of the function counts as one load
     /// towards the cache's `loads_max`.
-    pub fn batch_loader<K, E, F, Rows>(
+    pub fn batch_loader<E, F, Rows, const N: usize>(
         mut self,
         load: impl Fn(Vec<K>) -> F + Send + Sync + 'static,
     ) -> Table<K, Option<T>, E>
     where
-        K: Display + Hash + Eq + Clone + Send + Sync + 'static,
-        E: Send + Sync + 'static,
-        F: Future<Output = Result<Rows, E>> + Send + 'static,
+        K: TableKey<N> + Hash + Eq + Clone + Send + Sync + 'static,
+        E: Debug + Send + Sync + 'static,
+        F: Loading<Rows, E>,
         Rows: IntoIterator<Item = (K, T)>,
     {
         self.settings.loads_batches = true;
@@ -134,5 +169,21 @@ impl<T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<Option<T>, C> {
                 })
             }),
         ))
+    }
+
+    /// Like [`batch_loader`](Self::batch_loader), but each call also gets a clone of `state`.
+    pub fn batch_loader_with<S, E, F, Rows, const N: usize>(
+        self,
+        state: S,
+        load: impl Fn(S, Vec<K>) -> F + Send + Sync + 'static,
+    ) -> Table<K, Option<T>, E>
+    where
+        S: Clone + Send + Sync + 'static,
+        K: TableKey<N> + Hash + Eq + Clone + Send + Sync + 'static,
+        E: Debug + Send + Sync + 'static,
+        F: Loading<Rows, E>,
+        Rows: IntoIterator<Item = (K, T)>,
+    {
+        self.batch_loader(move |keys| load(state.clone(), keys))
     }
 }

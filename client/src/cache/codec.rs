@@ -25,6 +25,9 @@ impl CodecError {
 }
 
 /// An encoding of values of type `T`.
+#[diagnostic::on_unimplemented(
+    note = "a table's value needs `#[derive(Clone, Serialize, Deserialize)]`, or another codec"
+)]
 pub trait Codec<T>: Send + Sync + 'static {
     /// The codec's number, which is stored with each value. A value with another number counts as missing. Choose
     /// one from 128 to 191.

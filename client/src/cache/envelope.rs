@@ -2,8 +2,8 @@
 //! the key, the newest first.
 //!
 //! ```text
-//! key       0xc7 'T'   envelope …   checksum (4 bytes, of all before it)
-//! envelope  codec (1)  version (2)  load_ms (4)  loaded_at_ms (8)  life (3 × 8)  length (4)  payload …
+//! key       0xc7 'U'   envelope …   checksum (4 bytes, of all before it)
+//! envelope  codec (1)  version (2)  load_ms (4)  stamps (8)  loaded_at_ms (8)  life (3 × 8)  length (4)  payload …
 //! ```
 //! Numbers are little-endian. All versions share the key, so one deletion reaches all of them.
 
@@ -12,7 +12,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-const MAGIC: &[u8] = b"\xc7T";
+use crate::runtime::clamp_duration;
+
+const MAGIC: &[u8] = b"\xc7U";
 /// The most versions of a value (see `TableBuilder::version`) that one key holds.
 pub(super) const VERSIONS_MAX: usize = 4;
 
@@ -51,11 +53,6 @@ impl ExpiryTimes {
     }
 }
 
-/// Limits a duration to some decades, so that sums of times cannot overflow.
-pub(super) fn clamp_duration(duration: Duration) -> Duration {
-    duration.min(Duration::from_secs(1 << 30))
-}
-
 pub(super) fn clamped_millis(duration: Duration) -> u64 {
     clamp_duration(duration).as_millis() as u64
 }
@@ -66,6 +63,8 @@ pub(super) struct Envelope {
     pub(super) codec: u8,
     pub(super) version: u16,
     pub(super) load_ms: u32,
+    /// The digest of the stamps that the value's tags had before its load. 0: the table has no tags.
+    pub(super) stamps: u64,
     pub(super) loaded_at_ms: u64,
     pub(super) life: ExpiryTimes,
     pub(super) payload: Bytes,
@@ -74,11 +73,11 @@ pub(super) struct Envelope {
 impl Envelope {
     pub(super) fn encode_all(envelopes: &[Self]) -> Bytes {
         let mut bytes = MAGIC.to_vec();
-        for Self { codec, version, load_ms, loaded_at_ms, life, payload } in envelopes {
+        for Self { codec, version, load_ms, stamps, loaded_at_ms, life, payload } in envelopes {
             bytes.put_u8(*codec);
             bytes.put_u16_le(*version);
             bytes.put_u32_le(*load_ms);
-            [*loaded_at_ms, life.fresh_until_ms, life.stale_until_ms, life.kept_until_ms]
+            [*stamps, *loaded_at_ms, life.fresh_until_ms, life.stale_until_ms, life.kept_until_ms]
                 .into_iter()
                 .for_each(|ms| bytes.put_u64_le(ms));
             bytes.put_u32_le(payload.len() as u32);
@@ -99,6 +98,7 @@ impl Envelope {
         std::iter::from_fn(move || {
             let (codec, version, load_ms) =
                 (rest.try_get_u8().ok()?, rest.try_get_u16_le().ok()?, rest.try_get_u32_le().ok()?);
+            let stamps = rest.try_get_u64_le().ok()?;
             let mut time = || rest.try_get_u64_le().ok();
             let loaded_at_ms = time()?;
             let life = ExpiryTimes { fresh_until_ms: time()?, stale_until_ms: time()?, kept_until_ms: time()? };
@@ -107,6 +107,7 @@ impl Envelope {
                 codec,
                 version,
                 load_ms,
+                stamps,
                 loaded_at_ms,
                 life,
                 payload: rest.split_to(len),
@@ -127,7 +128,7 @@ mod tests {
         ) {
             let envelope = |(codec, version, load_ms, times, payload): (_, _, _, [u64; 3], Vec<u8>)| {
                 let life = ExpiryTimes { fresh_until_ms: times[0], stale_until_ms: times[1], kept_until_ms: times[2] };
-                Envelope { codec, version, load_ms, loaded_at_ms: !times[0], life, payload: payload.into() }
+                Envelope { codec, version, load_ms, stamps: !times[1], loaded_at_ms: !times[0], life, payload: payload.into() }
             };
             let envelopes: Vec<_> = fields.into_iter().map(envelope).collect();
             let stored = Envelope::encode_all(&envelopes);

@@ -3,7 +3,10 @@
 //! A loader may read tables. Such an inner load may borrow the permit of the outer one, which is waiting anyway.
 //! Otherwise loads that hold all permits could wait for each other forever.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -99,5 +102,18 @@ impl LoadLimit {
     pub(super) fn borrowable_permit<'a>(&self, outer: Option<&'a Arc<Permit>>) -> Option<&'a Arc<Permit>> {
         std::iter::successors(outer, |permit| permit.outer.as_ref())
             .find(|permit| Arc::ptr_eq(&permit.limit, &self.permits))
+    }
+}
+
+/// Limits a warning to one a minute.
+#[derive(Default)]
+pub(super) struct WarningLimit(Mutex<Option<Instant>>);
+
+impl WarningLimit {
+    pub(super) fn is_due(&self) -> bool {
+        let mut last = self.0.lock();
+        let is_due = last.is_none_or(|at| at.elapsed() > Duration::from_secs(60));
+        *last = if is_due { Some(Instant::now()) } else { *last };
+        is_due
     }
 }

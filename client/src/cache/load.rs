@@ -11,8 +11,9 @@
 //! queue.
 
 use std::{
+    fmt::Debug,
     pin::Pin,
-    sync::{Arc, OnceLock, atomic::Ordering::SeqCst},
+    sync::{Arc, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
@@ -27,15 +28,16 @@ use tracing::Instrument;
 
 use super::{
     codec::{Codec, CodecError},
-    envelope::{Envelope, ExpiryTimes, VERSIONS_MAX, clamp_duration, clamped_millis},
+    envelope::{Envelope, ExpiryTimes, VERSIONS_MAX, clamped_millis},
     error::TableError,
     flight::{Flight, Flights, LogicalTime, ValueWithExpiry},
-    limit::Permit,
+    limit::{Permit, WarningLimit},
     local::LocalMemory,
     shared::CacheState,
-    store::{Failure, Fetched, InvalidationListener, Token, TrackingGuarantee},
+    store::{Failure, Fetched, InvalidationListener, Release, Token, TrackingGuarantee},
+    tags::{self, TAGS_MAX},
 };
-use crate::{join::join_in_chunks, metrics::cache::TableMetrics};
+use crate::{join::join_in_chunks, metrics::cache::TableMetrics, runtime::clamp_duration};
 
 /// The largest share by which a TTL is shortened, so that values which were loaded together do not expire together.
 const TTL_JITTER_MAX: f64 = 0.1;
@@ -58,13 +60,15 @@ const ASSUMED_UNENCODABLE_BYTES: usize = 256 << 10;
 /// Returns one value for each key. It gets exactly one key unless [`Settings::loads_batches`] is set.
 pub(super) type Loader<K, V, E> =
     Box<dyn Fn(Vec<K>) -> Pin<Box<dyn Future<Output = Result<Vec<V>, E>> + Send>> + Send + Sync>;
+type TagsFn<K> = Box<dyn Fn(&K) -> Vec<String> + Send + Sync>;
 type ValueTtlFn<V> = Box<dyn Fn(&V) -> Duration + Send + Sync>;
 
 /// The settings of a table. The methods of `TableBuilder` describe the fields.
-pub(super) struct Settings<V> {
+pub(super) struct Settings<K, V> {
     pub(super) name: String,
     pub(super) ttl: Duration,
     pub(super) ttl_of: Option<ValueTtlFn<V>>,
+    pub(super) tags: Option<TagsFn<K>>,
     pub(super) stale_while_revalidate: Option<Duration>,
     pub(super) stale_if_error: Option<Duration>,
     pub(super) load_timeout: Duration,
@@ -73,7 +77,12 @@ pub(super) struct Settings<V> {
     pub(super) loads_batches: bool,
 }
 
-impl<V> Settings<V> {
+impl<K, V> Settings<K, V> {
+    /// The longest time from the start of a load to the end of its value.
+    pub(super) fn life_ms(&self) -> u64 {
+        self.expiry_times(self.ttl, 0.0, 0).kept_until_ms + clamped_millis(self.load_timeout)
+    }
+
     /// Returns the expiry times of a value whose TTL is shortened by the share `jitter`.
     pub(super) fn expiry_times(&self, ttl: Duration, jitter: f64, now_ms: u64) -> ExpiryTimes {
         let fresh_until_ms = now_ms + clamped_millis(clamp_duration(ttl).mul_f64(1.0 - jitter));
@@ -104,7 +113,7 @@ pub(super) struct UnstoredValue<V> {
 /// The state that the clones of a table share.
 pub(super) struct TableState<K, V, E> {
     pub(super) cache: Arc<CacheState>,
-    pub(super) settings: Settings<V>,
+    pub(super) settings: Settings<K, V>,
     /// The prefix of the table's keys in the store.
     pub(super) prefix: String,
     pub(super) metrics: Arc<TableMetrics>,
@@ -117,7 +126,7 @@ pub(super) struct TableState<K, V, E> {
     codec: u8,
     encode: fn(&V) -> Result<Vec<u8>, CodecError>,
     decode: fn(&[u8]) -> Result<V, CodecError>,
-    has_warned: OnceLock<()>,
+    warnings: WarningLimit,
 }
 
 /// A key whose value a task has to fetch or load.
@@ -130,9 +139,9 @@ pub(super) struct LoadJob<K, V, E> {
     pub(super) may_wait: bool,
 }
 
-/// A key's lease token, and the values that other table versions have stored in that key. Those values are written back
-/// together with the new value.
-type Lease = Result<(Token, Vec<Envelope>), Failure>;
+/// A key's lease token, the digest of its stamps, and the values that other table versions have stored in that key.
+/// Those values are written back together with the new value.
+type Lease = Result<(Token, u64, Vec<Envelope>), Failure>;
 
 enum NextJobStep {
     Done,
@@ -143,24 +152,29 @@ enum NextJobStep {
 /// A loaded value, and its encoded form for the store (`None` if encoding failed).
 type Loaded<V> = (ValueWithExpiry<V>, Option<Envelope>);
 
-impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> TableState<K, V, E> {
+impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debug + Send + Sync + 'static>
+    TableState<K, V, E>
+{
     pub(super) fn new<C: Codec<V>>(
         cache: Arc<CacheState>,
-        settings: Settings<V>,
+        settings: Settings<K, V>,
         loader: Loader<K, V, E>,
     ) -> Arc<Self> {
         let metrics = Arc::clone(cache.metrics.lock().entry(settings.name.clone()).or_default());
+        if settings.local_entries > 0 && settings.tags.is_some() {
+            tracing::warn!(table = settings.name, "a table with tags uses no local memory");
+        }
         let core = Arc::new(Self {
             prefix: format!("{}{}:", cache.prefix, settings.name),
             flights: Flights::new(),
-            local: (settings.local_entries > 0)
+            local: (settings.local_entries > 0 && settings.tags.is_none())
                 .then(|| LocalMemory::new(settings.local_entries, EvictionPolicy::tiny_lfu())),
             unstored: LocalMemory::new(UNSTORED_BYTES_MAX, EvictionPolicy::lru()),
             failed_at: LocalMemory::new(FAILED_KEYS_MAX, EvictionPolicy::lru()),
             codec: C::ID,
             encode: C::encode,
             decode: C::decode,
-            has_warned: OnceLock::new(),
+            warnings: WarningLimit::default(),
             cache,
             settings,
             metrics,
@@ -170,10 +184,31 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         core
     }
 
+    /// The keys of a value's tags. `None`: the table has no tags, or the value has too many.
+    pub(super) fn tags_of(&self, key: &K) -> Option<Vec<Bytes>> {
+        let tags = self.settings.tags.as_ref()?(key);
+        if tags.len() > TAGS_MAX && self.warnings.is_due() {
+            tracing::warn!(table = self.settings.name, "a value with more than {TAGS_MAX} tags is not cached");
+        }
+        (tags.len() <= TAGS_MAX).then(|| tags.iter().map(|tag| self.cache.key_of_tag(tag)).collect())
+    }
+
+    /// The digest of each job's stamps. `None`: its value must be neither read from the store nor written to it.
+    async fn stamps_of(&self, jobs: &[LoadJob<K, V, E>]) -> Vec<Option<u64>> {
+        if self.settings.tags.is_none() {
+            return vec![Some(0); jobs.len()];
+        }
+        let of_jobs = Vec::from_iter(jobs.iter().map(|job| self.tags_of(&job.key)));
+        let all = of_jobs.iter().flatten().flatten().cloned().collect();
+        let stamps = tags::read_or_make(&self.cache.store, all, self.settings.life_ms()).await;
+        of_jobs.into_iter().map(|of_job| tags::digest(of_job?.iter().map(|tag| stamps.get(tag)))).collect()
+    }
+
     /// Decodes the newest value in a stored key that has this table's codec and version.
     pub(super) fn decode_stored(&self, stored: &Bytes) -> Option<(ValueWithExpiry<V>, Envelope)> {
         Envelope::decode_all(stored).find_map(|envelope| {
-            let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version);
+            let is_own = (envelope.codec, envelope.version) == (self.codec, self.settings.version)
+                && (envelope.stamps != 0) == self.settings.tags.is_some();
             let value = is_own.then(|| (self.decode)(&envelope.payload).ok())??;
             // Apply this table's TTL: the process that wrote the value may use a longer one.
             let life = envelope.life.capped(self.settings.expiry_times(self.settings.ttl, 0.0, envelope.loaded_at_ms));
@@ -194,7 +229,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                 continue;
             }
             let run = Arc::clone(self).run_jobs(jobs, outer.cloned());
-            let span = tracing::debug_span!("cache_load", table = self.settings.name);
+            let span = tracing::debug_span!("cache_load", table = self.settings.name).or_current();
             tokio::spawn(async { (run.await, drop(place)) }.instrument(span));
         }
     }
@@ -203,7 +238,11 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let (mut loads, mut pause) = (JoinSet::new(), POLL_INTERVAL_MAX / 16);
         for round in 0u64.. {
             let permit = self.cache.limit.acquire_permit(Arc::as_ptr(&self).addr(), outer.as_ref()).await;
-            let steps = join_in_chunks(jobs.iter_mut(), |job| self.fetch_value_or_lease(job)).await;
+            let (asked_at, stamps) = (LogicalTime::now(), self.stamps_of(&jobs).await);
+            let steps = join_in_chunks(jobs.iter_mut().zip(stamps), |(job, stamps)| {
+                self.fetch_value_or_lease(job, stamps, asked_at)
+            })
+            .await;
             let mut leased = Vec::new();
             for (job, next) in std::mem::take(&mut jobs).into_iter().zip(steps) {
                 match next {
@@ -231,11 +270,17 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
 
     /// Asks the store for the key's value or lease token. If several tasks work on the same `Flight`, only one asks,
     /// and the others wait.
-    async fn fetch_value_or_lease(&self, job: &mut LoadJob<K, V, E>) -> NextJobStep {
+    async fn fetch_value_or_lease(
+        &self,
+        job: &mut LoadJob<K, V, E>,
+        stamps: Option<u64>,
+        asked_at: LogicalTime,
+    ) -> NextJobStep {
         if job.flight.is_claimed.swap(true, SeqCst) {
             return if job.flight.progress.borrow().is_over { NextJobStep::Done } else { NextJobStep::Wait };
         }
-        let (store, name, asked_at) = (&self.cache.store, job.flight.name.clone(), LogicalTime::now());
+        let Some(stamps) = stamps else { return NextJobStep::Load(Err(Failure::Refused)) };
+        let (store, name) = (&self.cache.store, job.flight.name.clone());
         let (renews, lease) = (job.stored.is_some(), LEASE_MIN.max(self.settings.load_timeout / 2));
         let Fetched { value, ttl_ms, token } = match store.fetch(&name, renews, lease).await {
             Ok(fetched) => fetched,
@@ -243,7 +288,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         };
         let (now_ms, (dated, own)) =
             (store.now_ms(), value.as_ref().and_then(|stored| self.decode_stored(stored)).unzip());
-        let is_new = job.stored != value;
+        let is_new = job.stored != value && own.as_ref().is_some_and(|own| own.stamps == stamps);
         if let Some(dated) = dated.filter(|dated| is_new && now_ms < dated.life.fresh_until_ms) {
             job.flight.publish(Ok(dated), asked_at);
             job.flight.end();
@@ -253,9 +298,9 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                 // table versions stored in this key, because they are just as old.
                 Some(token) if !renews => {
                     job.flight = self.flights.create_unshared(&name);
-                    return NextJobStep::Load(Ok((token.clone(), Vec::new())));
+                    return NextJobStep::Load(Ok((token.clone(), stamps, Vec::new())));
                 }
-                Some(token) => store.release(&name, token, false).await,
+                Some(token) => store.release(&name, token, Release::Unused).await,
                 None => {}
             }
             return NextJobStep::Done;
@@ -276,6 +321,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let others = others.map(|other| Envelope { life: other.life.capped(cap), ..other });
         NextJobStep::Load(Ok((
             token,
+            stamps,
             others.filter(|other| now_ms < other.life.kept_until_ms).take(VERSIONS_MAX - 1).collect(),
         )))
     }
@@ -297,6 +343,15 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             Ok(values) => values.into_iter().map(Ok).collect(),
             Err(error) => {
                 self.metrics.counters.load_failures.add(count as u64);
+                let may_be_hidden =
+                    leased.iter().any(|(job, _)| job.stored.is_some() || job.flight.progress.is_closed());
+                if may_be_hidden && self.warnings.is_due() {
+                    tracing::warn!(
+                        table = self.settings.name,
+                        ?error,
+                        "a load has failed; callers may get an expired value"
+                    );
+                }
                 vec![Err(error); count]
             }
         };
@@ -319,7 +374,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
             // Check that the value decodes. An undecodable value would be stored, and still be reloaded on every call.
             let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
             if let Err(error) = &payload
-                && self.has_warned.set(()).is_ok()
+                && self.warnings.is_due()
             {
                 tracing::warn!(table = settings.name, %error, "a value cannot be encoded, so it is kept for only a second");
             }
@@ -327,6 +382,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                 codec: self.codec,
                 version: settings.version,
                 load_ms,
+                stamps: 0,
                 loaded_at_ms,
                 life,
                 payload,
@@ -347,7 +403,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let (store, name) = (&self.cache.store, &flight.name);
         flight.publish(result.as_ref().map(|(dated, _)| dated.clone()).map_err(Clone::clone), began_at);
         let (mut is_spent, mut is_unstorable) = (false, result.is_ok());
-        if result.is_err() {
+        let has_failed = result.is_err();
+        if has_failed {
             self.failed_at.insert_if(name, Instant::now(), 1, |_| true);
         }
         if let Some((dated, envelope)) = result.ok().filter(|(dated, _)| store.now_ms() < dated.life.kept_until_ms) {
@@ -360,13 +417,15 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
                     is_unstorable = failure == Failure::Refused;
                     self.metrics.counters.unstored.increment();
                     let unstored = UnstoredValue { dated, until: Instant::now() + UNSTORED_VALUE_TTL, failure };
-                    self.unstored
-                        .insert_if(name, unstored, bytes.try_into().unwrap_or(u32::MAX), |_| flight.is_joinable());
+                    self.unstored.insert_if(name, unstored, bytes.try_into().unwrap_or(u32::MAX), |_| {
+                        flight.is_joinable() && self.settings.tags.is_none()
+                    });
                 }
             }
         }
-        if !is_spent && let Ok((token, others)) = &lease {
-            store.release(name, token, is_unstorable && others.is_empty()).await;
+        if !is_spent && let Ok((token, _, others)) = &lease {
+            let why = if is_unstorable && others.is_empty() { Release::Unstorable } else { Release::Unused };
+            store.release(name, token, if has_failed { Release::Failed } else { why }).await;
         }
         flight.end();
     }
@@ -378,8 +437,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         lease: &Lease,
         own: Option<Envelope>,
     ) -> Result<(), Failure> {
-        let (store, (token, others)) = (&self.cache.store, lease.as_ref().map_err(|failure| *failure)?);
-        let envelopes = [&[own.ok_or(Failure::Refused)?], &others[..]].concat();
+        let (store, (token, stamps, others)) = (&self.cache.store, lease.as_ref().map_err(|failure| *failure)?);
+        let envelopes = [&[Envelope { stamps: *stamps, ..own.ok_or(Failure::Refused)? }], &others[..]].concat();
         let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
         // Valkey and Redis have no leases, so they would accept an outdated value. As a partial substitute, skip the
         // write if this process has invalidated the key during the load.
@@ -387,7 +446,10 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Send
         let (sent_at, ttl_ms) = (LogicalTime::now(), end_ms.saturating_sub(store.now_ms()).max(1));
         if !is_outdated() && store.fill(&flight.name, token, Envelope::encode_all(&envelopes), ttl_ms).await? {
             self.unstored.invalidate(&flight.name);
-            flight.progress.send_modify(|progress| progress.valid_at = sent_at);
+            // The token proves that the key was not invalidated during the load, but says nothing of its tags.
+            if self.settings.tags.is_none() {
+                flight.progress.send_modify(|progress| progress.valid_at = sent_at);
+            }
             if is_outdated() {
                 let _ = store.delete(&flight.name).await;
             }

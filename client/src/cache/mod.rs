@@ -24,6 +24,7 @@
 //! | many different keys are missing | running and waiting loads are limited, the rest fail ([`TableError::Shed`]) |
 //! | the origin fails | the expired value is returned for a while |
 //! | the nodes fail | each process keeps what it has loaded for a second |
+//! | a page depends on many rows | it has [tags](TableBuilder::tags) |
 //! | two versions of the service run | a key holds a value for each [version](TableBuilder::version) |
 
 // The steps of a read: local memory ─► GET ─► join or start a load ─► load limit ─► FETCH ─► loader ─► FILL
@@ -33,23 +34,26 @@ mod codec;
 mod envelope;
 mod error;
 mod flight;
+mod key;
 mod limit;
 mod load;
 mod local;
 mod shared;
 mod store;
 mod table;
+mod tags;
 #[cfg(test)]
 mod tests;
 
 use std::{fmt, sync::Arc, time::Duration};
 
-pub use builder::TableBuilder;
+pub use builder::{Loading, TableBuilder};
 pub use codec::{Codec, CodecError, Json, MessagePack, Raw};
 pub use error::{BoxError, TableError};
+pub use key::{TableKey, ToKey};
 pub use table::Table;
 
-use crate::{Client, metrics::TableSnapshot};
+use crate::{Client, ClientError, metrics::TableSnapshot};
 use limit::LoadLimit;
 use shared::CacheState;
 use store::{InMemory, RemoteStore, Store};
@@ -84,8 +88,17 @@ impl Cache {
     /// Begins a table whose values are valid for `ttl`. The key `7` of the table `user` is stored as `user:7`.
     ///
     /// Create each table once, and clone it. Avoid names such as `user` and `user:photo`, whose keys can be equal.
-    pub fn table<V>(&self, name: &str, ttl: Duration) -> TableBuilder<V> {
+    pub fn table<K, V>(&self, name: &str, ttl: Duration) -> TableBuilder<K, V> {
         TableBuilder::new(Arc::clone(&self.0), name, ttl)
+    }
+
+    /// Invalidates all values that have one of these [tags](TableBuilder::tags), in all tables and processes.
+    ///
+    /// # Errors
+    /// As [`Table::invalidate`].
+    pub async fn invalidate_tags(&self, tags: impl IntoIterator<Item: fmt::Display>) -> Result<(), ClientError> {
+        let names = tags.into_iter().map(|tag| self.0.key_of_tag(tag)).collect();
+        Arc::clone(&self.0).invalidate(names, crate::runtime::clamp_duration(Duration::MAX)).await
     }
 
     /// Returns the counters of each table, in the order of their names.

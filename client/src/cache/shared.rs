@@ -1,6 +1,11 @@
 //! The state that the tables of a cache share, and the delivery of invalidations.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt::Display,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,6 +24,9 @@ use crate::{ClientError, join::join_in_chunks, metrics::cache::TableMetrics};
 const RETRIED_KEYS_MAX: usize = 100_000;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The most retries that may fail in each interval. Those that succeed are not limited.
+const FAILURES_PER_INTERVAL_MAX: usize = 256;
+
 pub(super) struct CacheState {
     pub(super) store: Store,
     pub(super) prefix: String,
@@ -26,6 +34,8 @@ pub(super) struct CacheState {
     pub(super) tables: Arc<Listeners>,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
+    /// A retry takes a place for each key, and keeps it for an interval if it fails.
+    retry_places: Semaphore,
     /// Counts the late invalidations: those that are being retried with no caller waiting. Each holds a clone of this
     /// `Arc`, so some are late if its reference count is above 1.
     late: Arc<()>,
@@ -44,9 +54,14 @@ impl CacheState {
             tables: Arc::default(),
             metrics: Mutex::default(),
             retried_keys,
+            retry_places: Semaphore::new(FAILURES_PER_INTERVAL_MAX),
             late: Arc::default(),
             last_queued_invalidation: Mutex::default(),
         }
+    }
+
+    pub(super) fn key_of_tag(&self, tag: impl Display) -> Bytes {
+        format!("{}tag:{tag}", self.prefix).into()
     }
 
     /// Deletes keys in a task that outlives the caller. After a failure the task retries for up to `patience`.
@@ -90,8 +105,16 @@ impl CacheState {
 
     async fn delete_with_retries(&self, mut names: Vec<Bytes>, until: Instant) {
         let may_pass = |error: ClientError| !matches!(error, ClientError::Closed) && error.code() != Some("NOPERM");
-        while self.delete(&mut names).await.is_err_and(may_pass) && Instant::now() < until {
-            sleep(RETRY_INTERVAL).await;
+        let mut goes_on = self.delete(&mut names).await.is_err_and(may_pass);
+        let mut names = VecDeque::from(names);
+        while goes_on && !names.is_empty() && Instant::now() < until {
+            let mut turn = Vec::from_iter(names.drain(..names.len().min(FAILURES_PER_INTERVAL_MAX)));
+            let _places = self.retry_places.acquire_many(turn.len() as u32).await;
+            if let Err(error) = self.delete(&mut turn).await {
+                goes_on = may_pass(error);
+                sleep(RETRY_INTERVAL).await;
+            }
+            names.extend(turn);
         }
     }
 

@@ -7,7 +7,7 @@
 use std::{
     borrow::Borrow,
     cell::Cell,
-    fmt::{self, Display, Write},
+    fmt::{self, Debug},
     sync::Arc,
     time::Duration,
 };
@@ -19,14 +19,15 @@ use tokio::{
 };
 
 use super::{
-    envelope::clamp_duration,
     error::{BoxError, TableError},
     flight::{FlightProgress, LogicalTime, ValueWithExpiry},
+    key::{TableKey, ToKey},
     limit::Permit,
     load::{LoadJob, LocalValue, TableState},
     store::Failure,
+    tags,
 };
-use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot};
+use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot, runtime::clamp_duration};
 
 /// How often a waiting caller reads the key again. Another process may store the value before this process's load ends.
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,9 +72,9 @@ struct KeyLookup<K, V, E> {
 
 impl<K, V, E> Table<K, V, E>
 where
-    K: Display + Clone + Send + Sync + 'static,
+    K: Clone + Send + Sync + 'static,
     V: Clone + Send + Sync + 'static,
-    E: Send + Sync + 'static,
+    E: Debug + Send + Sync + 'static,
 {
     pub(super) fn new(core: Arc<TableState<K, V, E>>) -> Self {
         // Allow for two loads: a call loads again if the key changes during the first load.
@@ -93,11 +94,14 @@ where
     /// # Errors
     /// Fails if the value cannot be loaded in time, and none has expired
     /// [recently](super::TableBuilder::stale_if_error).
-    pub async fn get<Q: Display + ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Result<V, TableError<E>> {
+    pub async fn get<Q: TableKey<N> + ToOwned<Owned = K> + ?Sized, const N: usize>(
+        &self,
+        key: &Q,
+    ) -> Result<V, TableError<E>> {
         match self.get_local(key) {
             Some(value) => Ok(value),
             // Boxed to keep the future of a local hit small.
-            None => Ok(Box::pin(self.read_or_load(vec![key.to_owned()])).await?.remove(0)),
+            None => Ok(Box::pin(self.read_or_load(vec![(self.store_key(key), key.to_owned())])).await?.remove(0)),
         }
     }
 
@@ -106,9 +110,17 @@ where
     ///
     /// # Errors
     /// As [`get`](Self::get), for the first key without a value. The values that were loaded stay cached.
-    pub async fn get_many(&self, keys: &[K]) -> Result<Vec<V>, TableError<E>> {
+    pub async fn get_many<const N: usize>(
+        &self,
+        keys: &[impl ToKey<K> + TableKey<N>],
+    ) -> Result<Vec<V>, TableError<E>> {
         let local: Vec<Option<V>> = keys.iter().map(|key| self.get_local(key)).collect();
-        let others = keys.iter().zip(&local).filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone()).collect();
+        let others = keys
+            .iter()
+            .zip(&local)
+            .filter(|(_, value)| value.is_none())
+            .map(|(key, _)| (self.store_key(key), key.to_key()))
+            .collect();
         let mut others = self.read_or_load(others).await?.into_iter();
         Ok(local.into_iter().filter_map(|value| value.or_else(|| others.next())).collect())
     }
@@ -117,9 +129,9 @@ where
     /// origin has committed a change. Once it has begun, the removal goes on even if the future is dropped.
     ///
     /// # Errors
-    /// Fails if the nodes may still have the old value. The cache then tries again twice a second, until that value
+    /// Fails if the nodes may still have the old value. The cache then keeps trying in the background, until that value
     /// has expired or the process ends. It does so for up to 100,000 keys.
-    pub async fn invalidate<Q: Display + ?Sized>(&self, key: &Q) -> Result<(), ClientError>
+    pub async fn invalidate<Q: TableKey<N> + ?Sized, const N: usize>(&self, key: &Q) -> Result<(), ClientError>
     where
         K: Borrow<Q>,
     {
@@ -130,7 +142,10 @@ where
     ///
     /// # Errors
     /// As [`invalidate`](Self::invalidate).
-    pub async fn invalidate_many(&self, keys: &[K]) -> Result<(), ClientError> {
+    pub async fn invalidate_many<const N: usize>(
+        &self,
+        keys: &[impl ToKey<K> + TableKey<N>],
+    ) -> Result<(), ClientError> {
         let names = keys.iter().map(|key| self.store_key(key)).collect();
         self.invalidate_store_keys(names).await
     }
@@ -144,25 +159,26 @@ where
     async fn invalidate_store_keys(&self, names: Vec<Bytes>) -> Result<(), ClientError> {
         let TableState { cache, settings, metrics, .. } = &*self.core;
         metrics.counters.invalidations.add(names.len() as u64);
-        let life =
-            Duration::from_millis(settings.expiry_times(settings.ttl, 0.0, 0).kept_until_ms) + settings.load_timeout;
+        let life = Duration::from_millis(settings.life_ms());
         let removed = tokio::time::timeout(self.deadline, Arc::clone(cache).invalidate(names, life)).await;
         removed.unwrap_or_else(|_| {
             Err(ClientError::Timeout { node: "the owner".into(), sent: true, after: self.deadline })
         })
     }
 
-    fn store_key(&self, key: &(impl Display + ?Sized)) -> Bytes {
-        format!("{}{key}", self.core.prefix).into()
+    fn store_key<const N: usize>(&self, key: &(impl TableKey<N> + ?Sized)) -> Bytes {
+        let mut name = self.core.prefix.clone();
+        key.write_to(&mut name);
+        name.into()
     }
 
     #[inline]
-    fn get_local(&self, key: &(impl Display + ?Sized)) -> Option<V> {
+    fn get_local<const N: usize>(&self, key: &(impl TableKey<N> + ?Sized)) -> Option<V> {
         thread_local!(static NAME: Cell<String> = const { Cell::new(String::new()) });
         let local = self.core.local.as_ref().filter(|_| Permit::of_current_task().is_none())?;
         let mut name = NAME.take();
         name.clone_from(&self.core.prefix);
-        write!(name, "{key}").ok()?;
+        key.write_to(&mut name);
         let (entry, now) = (local.get(name.as_bytes()), Instant::now());
         NAME.set(name);
         let entry = entry.filter(|entry| now < entry.until && entry.tracked.is_valid_at(now))?;
@@ -170,14 +186,13 @@ where
         Some(entry.value.clone())
     }
 
-    async fn read_or_load(&self, keys: Vec<K>) -> Result<Vec<V>, TableError<E>> {
+    async fn read_or_load(&self, keys: Vec<(Bytes, K)>) -> Result<Vec<V>, TableError<E>> {
         let call = CallContext {
             began_at: LogicalTime::now(),
             until: Instant::now() + self.deadline,
             outer: Permit::of_current_task(),
         };
-        let wanted =
-            |key| KeyLookup { name: self.store_key(&key), key, found: None, expired: None, due: None, flight: None };
+        let wanted = |(name, key)| KeyLookup { name, key, found: None, expired: None, due: None, flight: None };
         let mut all: Vec<_> = keys.into_iter().map(wanted).collect();
         let _ = timeout_at(call.until, join_in_chunks(all.iter_mut(), |wanted| self.look_up(wanted, &call))).await;
         let (hits, mut misses): (Vec<_>, Vec<_>) = all.iter_mut().partition(|wanted| wanted.found.is_some());
@@ -212,11 +227,17 @@ where
         }
         let TableState { cache, local, metrics, unstored, .. } = &*self.core;
         let generation = local.as_ref().map(|local| local.generation(&wanted.name));
-        let read = cache.store.get(&wanted.name, local.as_ref().map(|_| &cache.tables)).await;
+        let read = cache.store.get(&wanted.name, local.as_ref().map(|_| &cache.tables));
+        let (read, stamps) = match self.core.tags_of(&wanted.key) {
+            // Boxed to keep the future of a read without tags small.
+            Some(tags) => Box::pin(async move { tokio::join!(read, tags::read(&cache.store, &tags)) }).await,
+            None => (read.await, Some(0)),
+        };
         let (now_ms, has_failed) = (cache.store.now_ms(), read.is_err());
         let (stored, tracked) = read.inspect_err(|_| metrics.counters.read_failures.increment()).unwrap_or_default();
         wanted.due = stored;
         match wanted.due.as_ref().map(|stored| self.core.decode_stored(stored)) {
+            Some(Some((_, envelope))) if Some(envelope.stamps) != stamps => wanted.expired = None,
             Some(Some((dated, envelope))) if !dated.life.should_refresh(envelope.load_ms, now_ms) => {
                 if let Some((local, tracked)) = local.as_ref().zip(tracked) {
                     // Keep the local copy for half of the remaining TTL. So the store is read more often near expiry,

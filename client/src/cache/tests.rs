@@ -35,7 +35,7 @@ impl Origin {
 
     /// Builds a table whose loader reads this origin. Tables with the same name share only the store, like tables in
     /// different processes.
-    fn build_table(self: &Arc<Self>, table: TableBuilder<u64>, time: Duration) -> VersionTable {
+    fn build_table(self: &Arc<Self>, table: TableBuilder<u64, u64>, time: Duration) -> VersionTable {
         let origin = self.clone();
         table.loader(move |_| origin.clone().query(time))
     }
@@ -266,4 +266,32 @@ async fn shorter_ttl_of_the_reader_counts() {
     origin.version.store(1, SeqCst);
     sleep(TTL / 2).await;
     assert_eq!(origin.build_table(cache.table("user", TTL / 10), LOAD_TIME).get(&7).await.ok(), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn tag_invalidates_its_values_on_every_path_and_outlives_them() {
+    let (cache, origin) = (Cache::in_memory(), Arc::new(Origin::default()));
+    let pages =
+        origin.build_table(cache.table("page", TTL).tags(|id| [format!("post:{id}"), "theme".into()]), LOAD_TIME);
+    for id in 0..30 {
+        pages.get_many(&[id, id + 1]).await.unwrap();
+        sleep(TTL / 2).await;
+    }
+    assert_eq!(origin.queries(), 31, "the stamp of the theme is extended");
+    sleep(TTL).await;
+    origin.is_down.store(true, SeqCst);
+    cache.invalidate_tags(["post:1"]).await.unwrap();
+    assert_eq!(pages.get(&30).await.unwrap(), 0);
+    cache.invalidate_tags(["theme"]).await.unwrap();
+    assert!(pages.get(&30).await.is_err());
+}
+
+#[tokio::test]
+async fn keys_may_be_tuples_and_borrowed_strings() {
+    let cache = Cache::in_memory();
+    let pairs: Table<(&str, &str), usize> =
+        cache.table("pair", TTL).loader(|(first, _): (&str, _)| std::future::ready(Ok(first.len())));
+    assert_eq!(pairs.get_many(&[("a:b", "c"), ("a", "b:c")]).await.unwrap(), [3, 1]);
+    let names: Table<String, String> = cache.table("name", TTL).loader(|name| async { Ok(name) });
+    assert_eq!(names.get_many(&["a"]).await.unwrap(), [names.get("a").await.unwrap()]);
 }

@@ -171,10 +171,6 @@ impl Config {
         if self.seeds.is_empty() {
             return Err(ConfigError::NoSeeds);
         }
-        #[cfg(feature = "tls")]
-        if self.link.tls && self.link.tls_config.is_none() {
-            return Err(ConfigError::Tls("rediss:// was not told whom to trust: give tls_authorities, or tls"));
-        }
         if self.deadline.is_zero() || self.attempt_timeout.is_zero() || self.link.connect_timeout.is_zero() {
             return wrong("timeout", "must be above zero");
         }

@@ -1,5 +1,7 @@
 //! The events of a connection, for the parts of the client that depend on them.
 
+use std::task::{Context, Poll};
+
 use rondache_protocol::resp::value::Value;
 
 use crate::Cmd;
@@ -11,6 +13,11 @@ pub(crate) trait ConnectionObserver: Send + Sync {
     /// any request. If one returns an error, the connection fails.
     fn setup_commands(&self) -> Vec<Cmd> {
         Vec::new()
+    }
+
+    /// Whether there is room for more push messages. Until then the connection reads nothing.
+    fn poll_ready(&self, _cx: &Context<'_>) -> Poll<()> {
+        Poll::Ready(())
     }
 
     /// Called for each push message, with its kind, such as `invalidate`, and its other elements. Earlier replies have

@@ -4,13 +4,13 @@ use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
-    time::timeout,
 };
 
 use crate::{
     Cmd,
     config::{LinkConfig, seed::HostPort},
     error::{LinkError, ServerError},
+    runtime::timeout_while_running,
 };
 
 /// A TCP or TLS stream.
@@ -34,7 +34,9 @@ pub(crate) enum Connected {
 /// Connects. TLS and the handshake included, this takes at most `connect_timeout`.
 pub(crate) async fn connect(addr: &HostPort, link: &LinkConfig) -> Result<Connected, LinkError> {
     let limit = link.connect_timeout;
-    timeout(limit, connect_without_timeout(addr, link)).await.unwrap_or(Err(LinkError::ConnectTimeout(limit)))
+    timeout_while_running(limit, connect_without_timeout(addr, link))
+        .await
+        .unwrap_or(Err(LinkError::ConnectTimeout(limit)))
 }
 
 async fn connect_without_timeout(addr: &HostPort, link: &LinkConfig) -> Result<Connected, LinkError> {

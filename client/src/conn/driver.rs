@@ -3,7 +3,7 @@
 use std::{
     io,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
@@ -19,7 +19,7 @@ use super::{
     connect::{self, Connected, EstablishedStream, Stream},
     queue::Status,
 };
-use crate::error::LinkError;
+use crate::error::{LinkError, ServerError};
 
 /// Connects and serves the connection until it ends. Then all requests in its queue fail.
 pub(super) fn run(shared: Arc<Shared>) -> impl Future<Output = ()> + Send + 'static {
@@ -61,6 +61,7 @@ impl DriverTask {
                 return refused(LinkError::ShutDown);
             }
             queue.status = Status::Up;
+            shared.is_responsive.store(true, Relaxed);
         }
         self.stage = Stage::Connected;
         let end = match connected {
@@ -141,6 +142,9 @@ struct SocketLoop<'a, S> {
     replies: Vec<Value>,
     wakers: Vec<Waker>,
     got_reply: bool,
+    /// Set when the server has said that it is a replica. Its name may lead to the new primary by now. So the
+    /// connection sends nothing more, and ends after its last reply.
+    read_only: Option<ServerError>,
     /// Whether this task has already yielded before the next write. It yields once, so that other tasks can add their
     /// requests to that write.
     has_yielded_before_write: bool,
@@ -179,6 +183,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             replies: Vec::new(),
             wakers: Vec::new(),
             got_reply: false,
+            read_only: None,
             has_yielded_before_write: false,
             timer: Box::pin(sleep_until(check_at.into())),
             timer_at: check_at,
@@ -195,6 +200,11 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             self.decode()?;
         }
         loop {
+            if self.shared.link.observers.iter().any(|observer| observer.poll_ready(cx).is_pending()) {
+                // The silence is ours, and not the node's.
+                self.watch.read_since_check = true;
+                return Ok(());
+            }
             let mut room = ReadBuf::new(self.input.get_mut(self.filled..).unwrap_or_default());
             match Pin::new(&mut self.stream).poll_read(cx, &mut room) {
                 Poll::Pending => return Ok(()),
@@ -225,11 +235,16 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             };
             start += decoded.consumed;
             match decoded.value {
-                Some(Value::Push(message)) => {
+                Some(Value::Push(message)) if !confirms_subscription(&message) => {
                     self.deliver_replies()?;
                     self.dispatch_push_message(&message);
                 }
-                Some(value) => self.replies.push(value),
+                Some(value) => {
+                    if let Some(text) = value.as_error().filter(|text| text.starts_with(b"READONLY")) {
+                        self.read_only = Some(ServerError::parse(text));
+                    }
+                    self.replies.push(value);
+                }
                 None => break,
             }
         }
@@ -256,7 +271,10 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             return Ok(());
         }
         self.got_reply = true;
-        let done = self.shared.queue.lock().deliver_replies(self.replies.drain(..), &mut self.wakers);
+        let mut queue = self.shared.queue.lock();
+        self.shared.is_responsive.store(true, Relaxed);
+        let done = queue.deliver_replies(self.replies.drain(..), &mut self.wakers);
+        drop(queue);
         self.wakers.drain(..).for_each(Waker::wake);
         done
     }
@@ -301,7 +319,10 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             queue.mark_output_written();
             self.earliest = queue.earliest_deadline();
             self.closed = matches!(queue.status, Status::Closed);
-            if !queue.has_output() {
+            if let Some(error) = self.read_only.take_if(|_| !queue.awaits_reply(self.written)) {
+                return Err(LinkError::Refused(error));
+            }
+            if !queue.has_output() || self.read_only.is_some() {
                 queue.register_driver_waker(cx.waker());
                 return Ok(());
             }
@@ -395,6 +416,12 @@ impl<S: Stream> Future for SocketLoop<'_, S> {
             }),
         }
     }
+}
+
+/// Whether a push message is the reply to SUBSCRIBE or its kin. If a slot moves, one comes without a request. That ends
+/// the connection like any surplus reply, and the subscription is made anew.
+fn confirms_subscription(message: &[Value]) -> bool {
+    message.first().and_then(Value::as_bytes).is_some_and(|kind| kind.ends_with(b"subscribe"))
 }
 
 fn silence_check_interval(silence_max: Duration) -> Duration {

@@ -19,7 +19,10 @@ pub(crate) mod tls;
 
 use std::{
     future::poll_fn,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::Poll,
     time::{Duration, Instant},
 };
@@ -49,6 +52,8 @@ struct Shared {
     runtime: Arc<TaskSpawner>,
     /// Held only while requests or replies are copied, never across a system call or an await.
     queue: Mutex<Queue>,
+    /// See [`Conn::is_responsive`]. Changed only while `queue` is locked.
+    is_responsive: AtomicBool,
 }
 
 /// How a connection, or an attempt to establish one, has ended.
@@ -67,7 +72,8 @@ impl Conn {
     pub(crate) fn new(addr: HostPort, link: Arc<LinkConfig>, runtime: Arc<TaskSpawner>) -> Self {
         let limits = QueueLimits { in_flight: link.in_flight_max, bytes: link.queued_bytes_max };
         let name = addr.to_string().into();
-        Self { shared: Arc::new(Shared { addr, name, link, runtime, queue: Mutex::new(Queue::new(limits)) }) }
+        let queue = Mutex::new(Queue::new(limits));
+        Self { shared: Arc::new(Shared { addr, name, link, runtime, queue, is_responsive: false.into() }) }
     }
 
     /// Returns the node's address as text.
@@ -98,6 +104,22 @@ impl Conn {
     /// Whether the connection is established.
     pub(crate) fn is_up(&self) -> bool {
         matches!(self.queue().status, Status::Up)
+    }
+
+    /// Whether the node has replied, and neither a request nor an attempt to connect has failed since. If not, the
+    /// connection finds out in the background when that changes: by the late reply, or by connecting.
+    #[inline]
+    pub(crate) fn is_responsive(&self) -> bool {
+        let is_responsive = self.shared.is_responsive.load(Relaxed);
+        if !is_responsive {
+            self.begin_connecting();
+        }
+        is_responsive
+    }
+
+    /// Records that a reply is overdue, unless it has arrived meanwhile.
+    pub(crate) fn note_timeout(&self) {
+        self.shared.is_responsive.fetch_and(self.queue().in_flight() == 0, Relaxed);
     }
 
     /// Whether requests fail at once, because the last attempt to connect failed recently.
@@ -173,6 +195,7 @@ impl Shared {
         {
             let mut queue = self.queue.lock();
             queue.fail_all(why, *written, &mut wakers);
+            self.is_responsive.fetch_and(*may_reconnect_at_once, Relaxed);
             queue.failures = if *may_reconnect_at_once { 0 } else { queue.failures.saturating_add(1) };
             if !matches!(queue.status, Status::Closed) {
                 queue.status = if *may_reconnect_at_once {

@@ -28,6 +28,22 @@ pub(crate) fn config_from_ca_pem(pem: &[u8]) -> Result<ClientConfig, ConfigError
     if roots.is_empty() {
         return Err(ConfigError::Tls("the authorities hold no certificate (-----BEGIN CERTIFICATE-----)"));
     }
+    config_from_roots(roots)
+}
+
+/// Returns settings that trust the system's authorities, or those in `SSL_CERT_FILE`.
+pub(crate) fn config_from_system_roots() -> Result<ClientConfig, ConfigError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        return Err(ConfigError::Tls(
+            "the system has no authorities: install ca-certificates, or give tls_authorities",
+        ));
+    }
+    config_from_roots(roots)
+}
+
+fn config_from_roots(roots: RootCertStore) -> Result<ClientConfig, ConfigError> {
     // Choose the crypto provider explicitly, because rustls's default depends on the other crates in the program.
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();

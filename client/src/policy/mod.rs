@@ -7,14 +7,12 @@
 //! |---|---|
 //! | `budget` | how many additional requests (retries, hedges) are allowed |
 //! | `backoff` | how long to wait before the next attempt |
-//! | `breaker` | whether a node gets requests at all |
 //! | `load` | measures each node: requests in flight, latency |
 //! | `read` | which node of a slot serves a read |
 //! | `hedge` | when a read is sent to a second node |
 //! | `ewma`, `quantile` | estimators for the other files |
 
 mod backoff;
-mod breaker;
 mod budget;
 mod ewma;
 mod hedge;
@@ -23,7 +21,6 @@ mod quantile;
 mod read;
 
 pub(crate) use backoff::Backoff;
-pub(crate) use breaker::{Admission, BreakerConfig, BreakerState, CircuitBreaker};
 pub(crate) use budget::{BudgetConfig, ExtraRequestBudget};
 use ewma::Ewma;
 pub use hedge::HedgeConfig;

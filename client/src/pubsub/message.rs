@@ -1,6 +1,6 @@
 //! The messages and events of a subscription.
 
-use rondache_protocol::resp::value::Value;
+use rondache_protocol::resp::value::Value::{self, Bulk};
 
 use crate::Bytes;
 
@@ -26,71 +26,14 @@ pub enum SubscriptionEvent {
     Resubscribed,
 }
 
-/// A parsed push message.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Push {
-    Message(Message),
-    Subscribed,
-    Unsubscribed(Bytes),
-    Other,
-}
-
-impl Push {
-    pub(super) fn parse(message: Vec<Value>) -> Self {
-        let mut parts = message.into_iter();
-        let mut next = || match parts.next() {
-            Some(Value::Bulk(text) | Value::Simple(text)) => Some(text),
-            _ => None,
+impl Message {
+    /// Parses a push message. `None`: it is of another kind, or malformed.
+    pub(super) fn parse(kind: &[u8], parts: &[Value]) -> Option<Self> {
+        let (pattern, channel, payload) = match (kind, parts) {
+            (b"message" | b"smessage", [Bulk(channel), Bulk(payload)]) => (None, channel, payload),
+            (b"pmessage", [Bulk(pattern), Bulk(channel), Bulk(payload)]) => (Some(pattern), channel, payload),
+            _ => return None,
         };
-        let Some(kind) = next() else {
-            return Self::Other;
-        };
-        match &kind[..] {
-            b"message" | b"smessage" => match (next(), next()) {
-                (Some(channel), Some(payload)) => Self::Message(Message { channel, pattern: None, payload }),
-                _ => Self::Other,
-            },
-            b"pmessage" => match (next(), next(), next()) {
-                (pattern @ Some(_), Some(channel), Some(payload)) => {
-                    Self::Message(Message { channel, pattern, payload })
-                }
-                _ => Self::Other,
-            },
-            b"subscribe" | b"psubscribe" | b"ssubscribe" => Self::Subscribed,
-            b"unsubscribe" | b"punsubscribe" | b"sunsubscribe" => Self::Unsubscribed(next().unwrap_or_default()),
-            _ => Self::Other,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Message, Push};
-    use crate::Bytes;
-    use rondache_protocol::resp::value::Value;
-
-    fn parse_push(parts: &[&'static str]) -> Push {
-        Push::parse(parts.iter().map(|part| Value::Bulk(Bytes::from_static(part.as_bytes()))).collect())
-    }
-
-    #[test]
-    fn messages_of_all_kinds_are_read() {
-        let message = |pattern: Option<&'static str>| {
-            let pattern = pattern.map(Bytes::from);
-            Push::Message(Message { channel: Bytes::from("c"), pattern, payload: Bytes::from("p") })
-        };
-        assert_eq!(parse_push(&["message", "c", "p"]), message(None));
-        assert_eq!(parse_push(&["smessage", "c", "p"]), message(None));
-        assert_eq!(parse_push(&["pmessage", "*", "c", "p"]), message(Some("*")));
-        assert_eq!(parse_push(&["subscribe", "c"]), Push::Subscribed);
-        assert_eq!(parse_push(&["sunsubscribe", "c"]), Push::Unsubscribed(Bytes::from("c")));
-    }
-
-    #[test]
-    fn malformed_messages_are_nothing() {
-        for parts in [&[][..], &["message"], &["message", "c"], &["pmessage", "*", "c"], &["invalidate", "k"]] {
-            assert_eq!(parse_push(parts), Push::Other);
-        }
-        assert_eq!(Push::parse(vec![Value::Integer(1)]), Push::Other);
+        Some(Self { channel: channel.clone(), pattern: pattern.cloned(), payload: payload.clone() })
     }
 }

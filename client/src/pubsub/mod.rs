@@ -12,53 +12,24 @@ use std::{
 
 use futures_core::Stream;
 use rondache_protocol::slot::slot_of;
-use tokio::sync::{mpsc, oneshot};
+use tokio::task::AbortHandle;
 
 pub use message::{Message, SubscriptionEvent};
 
 use crate::{
     Bytes, Client, Cmd, ToArg, ToArgs,
     error::{ClientError, RequestError},
+    inner::wait_until_closed,
 };
-use session::{ChannelChange, Session};
-
-/// The number of messages that are buffered for a slow reader. Beyond that the client stops reading from the
-/// connection, and the node may close it.
-const BUFFERED_MESSAGES_MAX: usize = 1024;
-
-/// The kinds of channels.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SubscriptionKind {
-    Channels,
-    Patterns,
-    ShardChannels,
-}
-
-impl SubscriptionKind {
-    fn subscribe_command(self) -> &'static str {
-        match self {
-            Self::Channels => "SUBSCRIBE",
-            Self::Patterns => "PSUBSCRIBE",
-            Self::ShardChannels => "SSUBSCRIBE",
-        }
-    }
-
-    fn unsubscribe_command(self) -> &'static str {
-        match self {
-            Self::Channels => "UNSUBSCRIBE",
-            Self::Patterns => "PUNSUBSCRIBE",
-            Self::ShardChannels => "SUNSUBSCRIBE",
-        }
-    }
-}
+use session::{Mailbox, Session};
 
 /// A stream of messages. If its connection is lost, it subscribes again and reports
 /// [`SubscriptionEvent::Resubscribed`], because messages may have been missed. It ends when the client is closed, or
 /// when the runtime ends that it was created in.
 #[must_use = "a subscription does nothing unless it is polled"]
 pub struct Subscription {
-    events: mpsc::Receiver<SubscriptionEvent>,
-    changes: mpsc::UnboundedSender<ChannelChange>,
+    mailbox: Arc<Mailbox>,
+    task: AbortHandle,
 }
 
 impl Client {
@@ -78,7 +49,7 @@ impl Client {
     ///
     /// Returns a [`ClientError`] if no node can be reached, or if the node refuses the subscription.
     pub async fn subscribe(&self, channels: impl ToArgs) -> Result<Subscription, ClientError> {
-        self.begin_subscription(SubscriptionKind::Channels, channels, None).await
+        self.begin_subscription(["UNSUBSCRIBE", "SUBSCRIBE"], channels, None).await
     }
 
     /// Subscribes to all channels that match one of the patterns.
@@ -86,7 +57,7 @@ impl Client {
     /// # Errors
     /// Returns the errors of [`subscribe`](Self::subscribe).
     pub async fn psubscribe(&self, patterns: impl ToArgs) -> Result<Subscription, ClientError> {
-        self.begin_subscription(SubscriptionKind::Patterns, patterns, None).await
+        self.begin_subscription(["PUNSUBSCRIBE", "PSUBSCRIBE"], patterns, None).await
     }
 
     /// Subscribes to shard channels. Their messages are distributed only by the owner of the channel's slot. All
@@ -102,35 +73,34 @@ impl Client {
         if slots.any(|other| Some(other) != slot) {
             return Err(RequestError::CrossSlot("SSUBSCRIBE".into()).into());
         }
-        self.begin_subscription(SubscriptionKind::ShardChannels, channels, slot).await
+        self.begin_subscription(["SUNSUBSCRIBE", "SSUBSCRIBE"], channels, slot).await
     }
 
     async fn begin_subscription(
         &self,
-        kind: SubscriptionKind,
+        commands: [&'static str; 2],
         channels: impl ToArgs,
         slot: Option<u16>,
     ) -> Result<Subscription, ClientError> {
         let channels = channel_names(channels);
         if channels.is_empty() {
-            return Err(RequestError::Arguments(kind.subscribe_command().to_owned()).into());
+            return Err(RequestError::Arguments(commands[1].to_owned()).into());
         }
         let started = Instant::now();
         self.inner.wait_until_ready(started + self.deadline).await?;
-        let (event_sender, events) = mpsc::channel(BUFFERED_MESSAGES_MAX);
-        let (changes, change_receiver) = mpsc::unbounded_channel();
-        let (ready, is_ready) = oneshot::channel();
-        let inner = Arc::downgrade(&self.inner);
-        let session = Session::new(inner, kind, slot, channels, event_sender, change_receiver, ready);
-        tokio::spawn(session.run());
-        let limit = self.deadline;
-        let timed_out = || ClientError::Timeout { node: "any node".into(), sent: false, after: limit };
-        match tokio::time::timeout(limit, is_ready).await {
-            Err(_) => Err(timed_out()),
-            Ok(Err(_)) => Err(ClientError::Closed),
-            Ok(Ok(Err(error))) => Err(error),
-            Ok(Ok(Ok(()))) => Ok(Subscription { events, changes }),
-        }
+        let (inner, mailbox) = (Arc::downgrade(&self.inner), Arc::<Mailbox>::default());
+        let session =
+            Session { inner, commands, slot, channels: channels.into_iter().collect(), mailbox: mailbox.clone() };
+        let timed_out = |_| ClientError::Timeout { node: "any node".into(), sent: false, after: self.deadline };
+        let conn = tokio::time::timeout(self.deadline, session.subscribe(None, true)).await.map_err(timed_out)??;
+        let closed = wait_until_closed(self.inner.watch_state());
+        let task = tokio::spawn(async {
+            tokio::select! {
+                () = closed => {}
+                _ = session.run(conn) => {}
+            }
+        });
+        Ok(Subscription { mailbox, task: task.abort_handle() })
     }
 }
 
@@ -142,14 +112,14 @@ fn channel_names(channels: impl ToArgs) -> Vec<Bytes> {
 impl Subscription {
     /// Waits for the next event. Returns `None` after the client was closed.
     pub async fn next_event(&mut self) -> Option<SubscriptionEvent> {
-        self.events.recv().await
+        std::future::poll_fn(|cx| self.mailbox.state.lock().poll_event(cx)).await
     }
 
     /// Waits for the next message. Does not report whether messages were missed before it. Returns `None` after the
     /// client was closed.
     pub async fn next_message(&mut self) -> Option<Message> {
         loop {
-            if let SubscriptionEvent::Message(message) = self.events.recv().await? {
+            if let SubscriptionEvent::Message(message) = self.next_event().await? {
                 return Some(message);
             }
         }
@@ -158,26 +128,30 @@ impl Subscription {
     /// Subscribes to one more channel or pattern, in the background. A shard channel must be in the same slot as the
     /// others.
     pub fn add(&self, channel: impl ToArg) {
-        self.send_change(channel, ChannelChange::Add);
+        self.send_change(channel, true);
     }
 
     /// Unsubscribes from a channel or pattern, in the background.
     pub fn remove(&self, channel: impl ToArg) {
-        self.send_change(channel, ChannelChange::Remove);
+        self.send_change(channel, false);
     }
 
-    fn send_change(&self, channel: impl ToArg, change: impl Fn(Bytes) -> ChannelChange) {
-        for name in channel_names(channel) {
-            // Sending fails only if the client is closed. Then the stream ends anyway.
-            let _ = self.changes.send(change(name));
-        }
+    fn send_change(&self, channel: impl ToArg, is_wanted: bool) {
+        self.mailbox.state.lock().changes.extend(channel_names(channel).into_iter().map(|name| (name, is_wanted)));
+        self.mailbox.changed.notify_one();
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.task.abort();
     }
 }
 
 impl Stream for Subscription {
     type Item = SubscriptionEvent;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<SubscriptionEvent>> {
-        self.events.poll_recv(cx)
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<SubscriptionEvent>> {
+        self.mailbox.state.lock().poll_event(cx)
     }
 }

@@ -1,264 +1,232 @@
-//! The background task of a subscription. It connects, subscribes and reads messages, and starts again after a failure.
+//! The background task of a subscription. It keeps the channels subscribed on a connection that works.
 
 use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, Weak},
-    time::Duration,
+    task::{Context, Poll, Waker},
+    time::{Duration, Instant},
 };
 
-use rondache_protocol::resp::value::Value;
+use parking_lot::Mutex;
+use rondache_protocol::{resp::value::Value, slot::slot_of};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    sync::{mpsc, oneshot},
+    sync::Notify,
     time::{sleep, timeout},
 };
 
-use super::{
-    SubscriptionKind,
-    message::{Push, SubscriptionEvent},
-};
+use super::message::{Message, SubscriptionEvent};
 use crate::{
     Bytes, Cmd,
-    config::LinkConfig,
-    conn::connect::{Connected, EstablishedStream, Stream, connect},
-    error::{ClientError, LinkError, ServerError},
-    inner::{Inner, wait_until_closed},
+    call::reply_to_result,
+    config::{LinkConfig, observer::ConnectionObserver, seed::HostPort},
+    conn::{Conn, Outcome, Payload, refusal_error, request_error},
+    error::ClientError,
+    inner::Inner,
     policy::Backoff,
+    runtime::{clamp_duration, timeout_while_running},
 };
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(20), longest: Duration::from_secs(1) };
 
-/// A change that the subscriber has requested.
-pub(super) enum ChannelChange {
-    Add(Bytes),
-    Remove(Bytes),
+/// How often the node has to show that it is alive.
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of messages that are buffered for a slow reader. Beyond that the client stops reading from the
+/// connection, and the node may close it.
+const BUFFERED_MESSAGES_MAX: usize = 1024;
+
+/// What a subscription shares with its task and its connection.
+#[derive(Default)]
+pub(super) struct Mailbox {
+    pub(super) state: Mutex<MailboxState>,
+    /// Wakes the task after a change, or when the connection has ended.
+    pub(super) changed: Notify,
 }
 
-/// Why a connection ended.
-enum DisconnectReason {
-    /// The subscription was dropped, or the client was closed.
-    Dropped,
-    Lost(LinkError),
-    /// The node refused the subscription.
-    Refused(ServerError),
-    /// The slot of the channels has another owner now.
-    Moved,
+#[derive(Default)]
+pub(super) struct MailboxState {
+    events: VecDeque<SubscriptionEvent>,
+    /// Whether the application now wants each of these channels.
+    pub(super) changes: BTreeMap<Bytes, bool>,
+    /// Whether a message has arrived since the last check for silence.
+    has_received: bool,
+    has_ended: bool,
+    reader: Option<Waker>,
+    connection: Option<Waker>,
 }
 
-impl From<std::io::Error> for DisconnectReason {
-    fn from(error: std::io::Error) -> Self {
-        Self::Lost(error.into())
+impl MailboxState {
+    fn push(&mut self, event: Option<SubscriptionEvent>) {
+        self.has_received = true;
+        self.events.extend(event);
+        self.reader.take().into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn poll_event(&mut self, cx: &Context<'_>) -> Poll<Option<SubscriptionEvent>> {
+        if self.events.is_empty() && !self.has_ended {
+            self.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        self.connection.take_if(|_| self.events.len() <= BUFFERED_MESSAGES_MAX / 2).into_iter().for_each(Waker::wake);
+        Poll::Ready(self.events.pop_front())
+    }
+}
+
+impl ConnectionObserver for Mailbox {
+    fn poll_ready(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if state.events.len() < BUFFERED_MESSAGES_MAX {
+            return Poll::Ready(());
+        }
+        state.connection = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    fn on_push_message(&self, kind: &[u8], parts: &[Value]) {
+        self.state.lock().push(Message::parse(kind, parts).map(SubscriptionEvent::Message));
+    }
+
+    fn on_disconnect(&self) {
+        self.changed.notify_one();
     }
 }
 
 pub(super) struct Session {
-    inner: Weak<Inner>,
-    kind: SubscriptionKind,
-    slot: Option<u16>,
-    channels: Vec<Bytes>,
-    events: mpsc::Sender<SubscriptionEvent>,
-    changes: mpsc::UnboundedReceiver<ChannelChange>,
-    ready: Option<oneshot::Sender<Result<(), ClientError>>>,
-    failures: u32,
-    /// After a reconnect: the channels that the node has neither confirmed nor refused yet.
-    unconfirmed: usize,
+    /// Weak, because a subscription must not keep its client alive.
+    pub(super) inner: Weak<Inner>,
+    /// The commands that unsubscribe and subscribe.
+    pub(super) commands: [&'static str; 2],
+    /// The slot of shard channels.
+    pub(super) slot: Option<u16>,
+    pub(super) channels: BTreeSet<Bytes>,
+    pub(super) mailbox: Arc<Mailbox>,
 }
 
 impl Session {
-    pub(super) fn new(
-        inner: Weak<Inner>,
-        kind: SubscriptionKind,
-        slot: Option<u16>,
-        channels: Vec<Bytes>,
-        events: mpsc::Sender<SubscriptionEvent>,
-        changes: mpsc::UnboundedReceiver<ChannelChange>,
-        ready: oneshot::Sender<Result<(), ClientError>>,
-    ) -> Self {
-        Self { inner, kind, slot, channels, events, changes, ready: Some(ready), failures: 0, unconfirmed: 0 }
-    }
-
-    /// Runs until the subscription is dropped, or the client is closed or dropped.
-    pub(super) async fn run(self) {
-        let Some(state) = self.inner.upgrade().map(|inner| inner.watch_state()) else {
-            return;
-        };
-        tokio::select! {
-            () = wait_until_closed(state) => {}
-            () = self.serve_for_ever() => {}
+    /// Serves the subscription, which `conn` has made, until the client is dropped.
+    pub(super) async fn run(mut self, mut conn: Conn) -> Result<(), ClientError> {
+        loop {
+            let silent = self.serve(&conn).await.ok().map(|()| conn.addr().clone());
+            drop(conn);
+            conn = self.subscribe(silent, false).await?;
+            self.mailbox.state.lock().push(Some(SubscriptionEvent::Resubscribed));
         }
     }
 
-    async fn serve_for_ever(mut self) {
+    /// Tries nodes until one has subscribed to the channels. With `is_first`, returns an error that will not pass.
+    pub(super) async fn subscribe(&self, mut avoid: Option<HostPort>, is_first: bool) -> Result<Conn, ClientError> {
+        let mut failures = 0;
         loop {
-            let Some(inner) = self.inner.upgrade() else {
-                return;
+            let conn = self.connection(avoid.as_ref())?;
+            match self
+                .send(&conn, self.channels.iter().map(|channel| (channel.clone(), true)).collect(), is_first)
+                .await
+            {
+                Ok(()) => return Ok(conn),
+                Err(error) if is_first && !error.is_retry_safe() && !error.may_have_executed() => return Err(error),
+                Err(_) => avoid = Some(conn.addr().clone()),
+            }
+            conn.close();
+            self.inner.upgrade().ok_or(ClientError::Closed)?.refresher.request();
+            sleep(BACKOFF.delay(failures, &mut fastrand::Rng::new())).await;
+            failures = 16.min(failures + 1);
+        }
+    }
+
+    fn connection(&self, avoid: Option<&HostPort>) -> Result<Conn, ClientError> {
+        let inner = self.inner.upgrade().ok_or(ClientError::Closed)?;
+        let topology = inner.topology();
+        // A main port has the messages of all slots, also while they move.
+        let owner = self.slot.filter(|_| !topology.entry_nodes_forward).and_then(|slot| topology.owner(slot));
+        let others = topology
+            .entries
+            .iter()
+            .filter(|link| avoid.is_some_and(|avoid| link.addr != *avoid) && link.is_responsive());
+        let link = owner
+            .or(fastrand::choice(Vec::from_iter(others)))
+            .or_else(|| topology.next_entry_node(avoid))
+            .ok_or(ClientError::Closed)?;
+        let config = LinkConfig {
+            observers: vec![self.mailbox.clone()],
+            keepalive: 4 * PING_INTERVAL,
+            ..inner.config.link.clone()
+        };
+        Ok(Conn::new(link.addr.clone(), Arc::new(config), inner.runtime.clone()))
+    }
+
+    /// Sends the application's changes and pings. Returns `Ok` if the node is silent while another one replies.
+    async fn serve(&mut self, conn: &Conn) -> Result<(), ClientError> {
+        let patience = self.inner.upgrade().ok_or(ClientError::Closed)?.config.attempt_timeout;
+        while conn.pin() {
+            let mut changes = std::mem::take(&mut self.mailbox.state.lock().changes);
+            changes.retain(|channel, is_wanted| match is_wanted {
+                true if self.slot.is_some_and(|slot| slot != slot_of(channel)) => {
+                    tracing::warn!("a shard channel of another slot cannot be added to a subscription");
+                    false
+                }
+                true => self.channels.insert(channel.clone()),
+                false => self.channels.remove(channel),
+            });
+            tokio::select! {
+                biased;
+                sent = self.send(conn, Vec::from_iter(changes), false) => sent?,
+                found = self.wait_for_better_node(conn, patience) => return found,
+            }
+            _ = timeout(PING_INTERVAL, self.mailbox.changed.notified()).await;
+        }
+        Err(ClientError::Closed)
+    }
+
+    /// Returns when `conn` has been silent for `patience`, and a new connection gets a reply. A pause of all nodes is
+    /// no reason to drop a connection, and its messages with it.
+    async fn wait_for_better_node(&self, conn: &Conn, patience: Duration) -> Result<(), ClientError> {
+        let mut has_reply = false;
+        loop {
+            timeout_while_running(patience / 2, std::future::pending::<()>()).await;
+            let is_silent = {
+                let mut state = self.mailbox.state.lock();
+                !std::mem::take(&mut state.has_received) && state.connection.is_none()
             };
-            let end = self.connect_and_serve(inner).await;
-            match end {
-                DisconnectReason::Dropped => return,
-                DisconnectReason::Refused(error) if !error.is_retry_safe() => {
-                    if let Some(ready) = self.ready.take() {
-                        let _ = ready.send(Err(ClientError::Server(error)));
-                        return;
-                    }
-                }
-                DisconnectReason::Lost(why) if !why.may_pass() && self.ready.is_some() => {
-                    if let Some(ready) = self.ready.take() {
-                        let _ = ready.send(Err(ClientError::NotSent { node: "the node".into(), reason: why }));
-                        return;
-                    }
-                }
-                DisconnectReason::Refused(_) | DisconnectReason::Lost(_) | DisconnectReason::Moved => {}
+            if is_silent && has_reply {
+                return Ok(());
             }
-            if let Some(inner) = self.inner.upgrade() {
-                inner.refresher.request();
-            }
-            let pause = BACKOFF.delay(self.failures.min(16), &mut fastrand::Rng::new());
-            self.failures += 1;
-            tokio::select! {
-                () = sleep(pause) => {}
-                () = self.events.closed() => return,
-            }
+            let other = self.connection(Some(conn.addr()))?;
+            has_reply =
+                is_silent && matches!(timeout(patience / 2, self.send(&other, Vec::new(), false)).await, Ok(Ok(())));
         }
     }
 
-    async fn connect_and_serve(&mut self, inner: Arc<Inner>) -> DisconnectReason {
-        let link = inner.with_topology(|topology| {
-            let owner = self.slot.and_then(|slot| topology.owner(slot)).filter(|owner| !owner.is_down());
-            owner.or_else(|| topology.next_entry_node(None)).cloned()
-        });
-        let Some(link) = link else {
-            return DisconnectReason::Lost(LinkError::ShutDown);
+    /// Subscribes to or unsubscribes from each channel, and sends PING. Unless `is_first`, a channel that the user may
+    /// not have does not fail the others.
+    async fn send(&self, conn: &Conn, changes: Vec<(Bytes, bool)>, is_first: bool) -> Result<(), ClientError> {
+        let mut cmds = Vec::from_iter(
+            changes
+                .into_iter()
+                .map(|(channel, is_wanted)| Cmd::new(self.commands[usize::from(is_wanted)]).arg(channel)),
+        );
+        cmds.push(Cmd::new("PING"));
+        // A slow reader delays the replies. The connection itself ends if the node is silent.
+        let deadline = Instant::now() + clamp_duration(Duration::MAX);
+        let replies = match conn.request(Payload::Many(&Vec::from_iter(&cmds)), deadline).await {
+            Ok(Outcome::One(_)) => Vec::new(),
+            Ok(Outcome::Many(replies)) => replies,
+            Ok(Outcome::Failed(failure)) => return Err(request_error(conn.name(), &failure, Duration::ZERO)),
+            Err(refusal) => return Err(refusal_error(conn.name(), refusal)),
         };
-        // Drop the observers: their setup commands and events are meant for the shared command connections.
-        let config = LinkConfig { observers: Vec::new(), ..inner.config.link.clone() };
-        // The session must not keep the client alive.
-        drop(inner);
-        let served = match connect(&link.addr, &config).await {
-            Ok(Connected::Plain(greeted)) => self.serve(greeted, &config).await,
-            #[cfg(feature = "tls")]
-            Ok(Connected::Tls(greeted)) => self.serve(*greeted, &config).await,
-            Err(why) => return DisconnectReason::Lost(why),
-        };
-        match served {
-            Ok(never) => match never {},
-            Err(end) => end,
-        }
-    }
-
-    async fn serve<S: Stream>(
-        &mut self,
-        greeted: EstablishedStream<S>,
-        config: &LinkConfig,
-    ) -> Result<std::convert::Infallible, DisconnectReason> {
-        const READ_LEN: usize = 16 * 1024;
-        let EstablishedStream { mut stream, mut decoder, mut rest } = greeted;
-        let mut chunk = vec![0; READ_LEN];
-        let mut quiet_for = 0u32;
-        // On the first connection, subscribe to all channels in one command, so that any refusal reaches the caller.
-        // After a reconnect, subscribe one by one, so that a refused channel does not affect the others.
-        self.unconfirmed = if self.ready.is_some() { 0 } else { self.channels.len() };
-        let groups = if self.ready.is_some() { vec![&self.channels[..]] } else { self.channels.chunks(1).collect() };
-        for channels in groups {
-            write(&mut stream, &Cmd::new(self.kind.subscribe_command()).args(channels)).await?;
-        }
-        loop {
-            loop {
-                let decoded = decoder.decode(&rest).map_err(|error| DisconnectReason::Lost(error.into()))?;
-                rest.drain(..decoded.consumed);
-                match decoded.value {
-                    None => break,
-                    Some(value) => self.handle_incoming(value).await?,
-                }
+        for error in replies.into_iter().take(cmds.len() - 1).filter_map(|reply| reply_to_result(reply).err()) {
+            if is_first || error.code() != Some("NOPERM") {
+                return Err(error);
             }
-            tokio::select! {
-                () = self.events.closed() => return Err(DisconnectReason::Dropped),
-                change = self.changes.recv() => match change {
-                    None => return Err(DisconnectReason::Dropped),
-                    Some(change) => self.apply(change, &mut stream).await?,
-                },
-                read = timeout(config.keepalive, stream.read(&mut chunk)) => match read {
-                    Ok(Ok(0)) => return Err(DisconnectReason::Lost(LinkError::ClosedByPeer)),
-                    Ok(read) => {
-                        quiet_for = 0;
-                        rest.extend_from_slice(chunk.get(..read?).unwrap_or_default());
-                    }
-                    // After one silent interval, send a PING. After a second one, treat the connection as lost.
-                    Err(_) if quiet_for > 0 => return Err(DisconnectReason::Lost(LinkError::Silent(config.keepalive))),
-                    Err(_) => {
-                        quiet_for += 1;
-                        write(&mut stream, &Cmd::new("PING")).await?;
-                    }
-                },
-            }
-        }
-    }
-
-    async fn apply<S: Stream>(&mut self, change: ChannelChange, stream: &mut S) -> Result<(), DisconnectReason> {
-        let cmd = match change {
-            ChannelChange::Add(channel) => {
-                let cmd = Cmd::new(self.kind.subscribe_command()).arg(&channel);
-                if !self.channels.contains(&channel) {
-                    self.channels.push(channel);
-                }
-                cmd
-            }
-            ChannelChange::Remove(channel) => {
-                self.channels.retain(|known| *known != channel);
-                Cmd::new(self.kind.unsubscribe_command()).arg(&channel)
-            }
-        };
-        write(stream, &cmd).await
-    }
-
-    /// Counts a channel that the node has confirmed or refused after a reconnect. After the last channel, sends
-    /// `Resubscribed` to the application.
-    async fn count_resubscribe_reply(&mut self) -> Result<(), DisconnectReason> {
-        let is_last = self.unconfirmed == 1;
-        self.unconfirmed = self.unconfirmed.saturating_sub(1);
-        if self.unconfirmed == 0 {
-            self.failures = 0;
-        }
-        if is_last {
-            self.events.send(SubscriptionEvent::Resubscribed).await.map_err(|_| DisconnectReason::Dropped)?;
+            tracing::warn!(%error, "cannot subscribe to a channel");
         }
         Ok(())
     }
-
-    async fn handle_incoming(&mut self, value: Value) -> Result<(), DisconnectReason> {
-        let message = match value {
-            Value::Push(message) => message,
-            other => {
-                return match other.as_error() {
-                    Some(text) if self.ready.is_none() && text.starts_with(b"NOPERM") => {
-                        tracing::warn!(refusal = %text.escape_ascii(), "cannot subscribe to a channel");
-                        self.count_resubscribe_reply().await
-                    }
-                    Some(text) => Err(DisconnectReason::Refused(ServerError::parse(text))),
-                    // The reply to a PING.
-                    None => Ok(()),
-                };
-            }
-        };
-        let event = match Push::parse(message) {
-            Push::Message(message) => SubscriptionEvent::Message(message),
-            Push::Subscribed => {
-                if let Some(ready) = self.ready.take() {
-                    let _ = ready.send(Ok(()));
-                }
-                return self.count_resubscribe_reply().await;
-            }
-            // The node ended a subscription that we still want. That means its slot has moved, so reconnect.
-            Push::Unsubscribed(channel) if self.channels.contains(&channel) => return Err(DisconnectReason::Moved),
-            Push::Unsubscribed(_) | Push::Other => return Ok(()),
-        };
-        self.events.send(event).await.map_err(|_| DisconnectReason::Dropped)
-    }
 }
 
-async fn write<S: Stream>(stream: &mut S, cmd: &Cmd) -> Result<(), DisconnectReason> {
-    let mut out = Vec::new();
-    cmd.encode_to(&mut out);
-    stream.write_all(&out).await?;
-    stream.flush().await?;
-    Ok(())
+impl Drop for Session {
+    fn drop(&mut self) {
+        let mut state = self.mailbox.state.lock();
+        state.has_ended = true;
+        state.push(None);
+    }
 }

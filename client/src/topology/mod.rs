@@ -11,12 +11,9 @@ mod parse;
 mod refresher;
 mod registry;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering},
-    },
-    time::Instant,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering},
 };
 
 use rondache_protocol::slot::SLOTS;
@@ -28,7 +25,7 @@ pub(crate) use registry::NodeRegistry;
 use crate::config::seed::HostPort;
 use crate::conn::Conn;
 use crate::metrics::commands::NodeMetrics;
-use crate::policy::{Admission, BreakerConfig, CircuitBreaker, NodeLoad};
+use crate::policy::NodeLoad;
 
 /// A node with its shared connections.
 pub(crate) struct NodeLink {
@@ -43,8 +40,6 @@ pub(crate) struct NodeLink {
     pub(crate) metrics: NodeMetrics,
     /// The node's latency and reads in flight, for choosing among replicas. Not updated with `ReadPolicy::OwnerOnly`.
     pub(crate) load: Arc<NodeLoad>,
-    /// Opens if the node does not reply. Failed attempts to connect are handled by the back-off of the connections.
-    pub(crate) breaker: CircuitBreaker,
 }
 
 impl NodeLink {
@@ -57,7 +52,6 @@ impl NodeLink {
             was_listed: AtomicBool::new(false),
             metrics: NodeMetrics::default(),
             load: Arc::new(NodeLoad::new(hedge_quantile)),
-            breaker: CircuitBreaker::new(BreakerConfig::default(), Instant::now()),
         }
     }
 
@@ -88,11 +82,14 @@ impl NodeLink {
         self.conns.iter().all(Conn::last_connect_failed)
     }
 
-    /// Whether the circuit breaker refuses a request, because the node did not reply recently. Another node should then
-    /// serve it. If the breaker is half open, a result of `false` uses up one of its probes.
+    /// Whether the node is known to reply. Until then another node should serve its requests.
     #[inline]
-    pub(crate) fn is_blocked_by_breaker(&self) -> bool {
-        !self.breaker.is_closed_relaxed() && matches!(self.breaker.admit(Instant::now()), Admission::Refuse { .. })
+    pub(crate) fn is_responsive(&self) -> bool {
+        self.conns.iter().all(Conn::is_responsive)
+    }
+
+    pub(crate) fn note_timeout(&self) {
+        self.conns.iter().for_each(Conn::note_timeout);
     }
 
     pub(crate) fn was_in_slot_table(&self) -> bool {
@@ -258,8 +255,8 @@ impl Topology {
         }
     }
 
-    /// Picks an entry node by round robin. Prefers connected nodes, then those without a recent failure. Returns
-    /// `avoid` only if there is no other.
+    /// Picks an entry node by round robin. Prefers nodes that are known to reply, then those without a recent failure.
+    /// Returns `avoid` only if no other node is as good.
     pub(crate) fn next_entry_node(&self, avoid: Option<&HostPort>) -> Option<&Arc<NodeLink>> {
         let candidates = if self.entries.is_empty() { &self.nodes } else { &self.entries };
         let start = self.next_entry.fetch_add(1, Ordering::Relaxed);
@@ -269,7 +266,9 @@ impl Topology {
         };
         let wanted = |link: &&Arc<NodeLink>| avoid.is_none_or(|avoid| link.addr != *avoid);
         in_turn()
-            .find(|link| wanted(link) && link.is_up() && !link.is_blocked_by_breaker())
+            .find(|link| wanted(link) && link.is_up() && link.is_responsive())
+            .or_else(|| in_turn().find(|link| wanted(link) && link.is_responsive()))
+            .or_else(|| in_turn().find(|link| self.entry_nodes_forward && link.is_responsive()))
             .or_else(|| in_turn().find(|link| wanted(link) && !link.is_down()))
             .or_else(|| in_turn().find(wanted))
             .or_else(|| in_turn().next())

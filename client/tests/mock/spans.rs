@@ -214,3 +214,27 @@ async fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     })
     .await
 }
+
+#[tokio::test(start_paused = true)]
+async fn loader_runs_in_the_span_of_its_request_and_a_hidden_failure_is_logged_once() {
+    struct Warnings(Arc<Mutex<Vec<&'static str>>>);
+    impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Warnings {
+        fn on_event(&self, _: &tracing::Event<'_>, context: Context<'_, S>) {
+            self.0.lock().push(context.lookup_current().map_or("none", |span| span.name()));
+        }
+    }
+    let (spans, ttl) = (Arc::default(), std::time::Duration::from_secs(100));
+    let _guard = tracing::subscriber::set_default(
+        Registry::default().with(LevelFilter::INFO).with(Warnings(Arc::clone(&spans))),
+    );
+    let (cache, value) = (rondache_client::cache::Cache::in_memory(), Mutex::new(Some(1)));
+    let rows = cache.table("row", ttl).loader(move |_: u8| std::future::ready(value.lock().take().ok_or("down")));
+    for _ in 0..6 {
+        assert_eq!(
+            tracing::Instrument::instrument(rows.get(&7), tracing::info_span!("request")).await.ok(),
+            Some(1_u8)
+        );
+        tokio::time::sleep(ttl * 3 / 10).await;
+    }
+    assert_eq!(*spans.lock(), ["request"]);
+}

@@ -2,6 +2,7 @@
 //! process.
 
 mod connections;
+mod deployment;
 mod proxy;
 mod races;
 
@@ -46,7 +47,7 @@ async fn cache_with_own_client(client: ClientBuilder) -> Cache {
 }
 
 /// Builds a table whose loader returns 1 for its first load, 2 for the second, and so on.
-pub(crate) fn with_counting_loader(table: TableBuilder<u64>) -> Table<u64, u64> {
+pub(crate) fn with_counting_loader(table: TableBuilder<u64, u64>) -> Table<u64, u64> {
     let loads = AtomicU64::new(1);
     table.loader(move |_| std::future::ready(Ok(loads.fetch_add(1, SeqCst))))
 }

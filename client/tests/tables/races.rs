@@ -1,7 +1,8 @@
 //! Several processes read and change an origin at random, through connections that stall and break.
 //!
-//! Each row of the origin has a version. The table `rows` caches it, and the table `pages` loads from `rows`. Once the
-//! invalidation of a version has returned, no later call may get an older version. The seed fixes the choices, but not
+//! Each row of the origin has a version. The table `rows` caches it, the table `pages` loads from `rows`, and `joins`
+//! has tags. Once the invalidation of a version has returned, no later call may get an older version. Further processes
+//! end, stall or fail during a load, and no caller may wait for their leases to expire. The seed fixes the choices, but not
 //! the sockets' timing. `TEST_SEED` sets the first seed, and `TEST_SEEDS` the number of seeds.
 
 use std::sync::Arc;
@@ -20,6 +21,9 @@ const TASKS: usize = 6;
 const DURATION: Duration = Duration::from_secs(4);
 /// How long local memory may lag behind the invalidations of other processes.
 const LOCAL_STALENESS_MAX: Duration = Duration::from_secs(1);
+
+/// How long a call may take. Leases last longer, so a call that waits for a lost one fails.
+const WAIT_MAX: Duration = Duration::from_secs(15);
 
 struct Invalidation {
     version: u64,
@@ -65,6 +69,8 @@ struct Process {
     world: Arc<SharedTestState>,
     rows: Table<usize, Option<u64>>,
     pages: Table<usize, Option<u64>>,
+    joins: Table<usize, Option<u64>>,
+    cache: Cache,
     has_local_rows: bool,
 }
 
@@ -87,13 +93,21 @@ impl Process {
             let rows = inner.clone();
             async move { Ok(rows.get(&key).await?) }
         });
-        Self { number, world, rows, pages, has_local_rows }
+        let joins =
+            joins_of(cache).version(version).batch_loader_with(world.clone(), |origin, keys: Vec<usize>| async move {
+                let found = Vec::from_iter(keys.iter().map(|key| (*key, origin.rows[*key].load(SeqCst))));
+                sleep(origin.random_delay(80)).await;
+                Ok(found)
+            });
+        Self { number, world, rows, pages, joins: joins.with_deadline(WAIT_MAX), cache: cache.clone(), has_local_rows }
     }
 
     async fn update_and_invalidate(&self, key: usize) {
         let version = self.world.rows[key].fetch_add(1, SeqCst) + 1;
         self.rows.invalidate(&key).await.expect("a lost connection is replaced");
         self.pages.invalidate(&key).await.expect("a lost connection is replaced");
+        let tag = if self.world.random_below(4) == 0 { "all".to_owned() } else { format!("row:{key}") };
+        self.cache.invalidate_tags([tag]).await.expect("a lost connection is replaced");
         self.world.invalidations[key].lock().push(Invalidation {
             version,
             process: self.number,
@@ -104,7 +118,7 @@ impl Process {
     async fn read_and_check_freshness(&self) {
         let world = &self.world;
         let (table, is_local) =
-            if world.random_below(2) == 0 { (&self.rows, self.has_local_rows) } else { (&self.pages, false) };
+            [(&self.rows, self.has_local_rows), (&self.pages, false), (&self.joins, false)][world.random_below(3)];
         let (keys, began) =
             (Vec::from_iter((0..=world.random_below(2)).map(|_| world.random_below(KEYS))), Instant::now());
         let versions = match world.random_below(4) {
@@ -139,14 +153,37 @@ impl Process {
     }
 }
 
+fn joins_of(cache: &Cache) -> TableBuilder<usize, Option<u64>> {
+    cache.table("join", TTL).load_timeout(TTL).tags(|key| [format!("row:{key}"), "all".into()])
+}
+
+/// Starts one process after the other. Each takes a lease, and then ends, fails, or stores its value after a stall.
+async fn run_troubled_processes(client: ClientBuilder, world: Arc<SharedTestState>, until: Instant) {
+    while Instant::now() < until {
+        let client = client.clone().build().await.expect("the node replies");
+        let (cache, key) = (Cache::new(client.clone()), world.random_below(KEYS));
+        let joins: Table<_, _> = joins_of(&cache).batch_loader_with(world.clone(), move |world, _| async move {
+            let version = world.rows[key].load(SeqCst);
+            sleep(world.random_delay(400)).await;
+            if world.random_below(2) == 0 { Ok([(key, version)]) } else { Err("the query fails".into()) }
+        });
+        _ = joins.invalidate(&key).await;
+        _ = timeout(world.random_delay(600), joins.get(&key)).await;
+        client.close().await;
+        sleep(world.random_delay(200)).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_call_after_an_invalidation_gets_the_older_value() {
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = variable("TEST_SEED").unwrap_or_else(|| fastrand::u32(..).into());
     for seed in first..first + variable("TEST_SEEDS").unwrap_or(2) {
         eprintln!("TEST_SEED={seed}");
-        let (_node, admin, proxy) = start_node_with_proxy().await;
+        let (node, admin, proxy) = start_node_with_proxy().await;
+        run_command(&admin, "SHIELD SET join: LEASE 60s").await;
         if seed % 2 == 0 {
+            run_command(&admin, "SHIELD SET tag:").await;
             run_command(&admin, "SHIELD SET row:").await;
         }
         let world = Arc::new(SharedTestState {
@@ -168,7 +205,10 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
             .cycle()
             .take(processes.len() * TASKS)
             .map(|process| process.clone().run_random_operations(until));
-        JoinSet::from_iter(tasks).join_all().await;
+        tokio::join!(
+            JoinSet::from_iter(tasks).join_all(),
+            run_troubled_processes(node.client_builder(), world.clone(), until)
+        );
 
         let (changes, cuts) = (world.rows.iter().map(|row| row.load(SeqCst)).sum::<u64>(), world.cuts.load(SeqCst));
         let counts = || processes.iter().map(|process| process.rows.metrics().counts);

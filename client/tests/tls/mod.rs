@@ -202,8 +202,8 @@ async fn without_anybody_to_trust_no_client_is_built() {
         Err(ClientError::Config(error)) => error,
         other => panic!("{other:?}"),
     };
-    let error = config_error(Client::builder().seed("rediss://127.0.0.1:1").build().await);
-    assert!(matches!(error, ConfigError::Tls(_)) && error.to_string().contains("tls_authorities"), "{error}");
+    // The system's authorities are the default.
+    assert!(Client::builder().seed("rediss://127.0.0.1:1").build_lazy().is_ok());
     for pem in ["", "no PEM", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
         let builder = Client::builder().seed("rediss://127.0.0.1:1").tls_authorities(pem);
         let error = config_error(builder.build().await);

@@ -4,7 +4,8 @@ use rondache_client::{
     Client,
     cache::{Cache, Table},
 };
-use rondache_test_kit::TEST_TIMEOUT;
+use rondache_test_kit::{TEST_TIMEOUT, ports, wire::Wire};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::differential::valkey::Valkey;
 
@@ -22,4 +23,22 @@ async fn loaded_value_is_cached_in_valkey() {
         assert_eq!((numbers.metrics().counts.loads, numbers.metrics().counts.unstored), (loads, 0));
         numbers.invalidate(&7).await.expect("DEL");
     }
+}
+
+#[tokio::test]
+async fn client_connects_anew_when_its_server_has_become_a_replica() {
+    let Some([old, new]) = Valkey::start().zip(Valkey::start()).map(<[_; 2]>::from) else { return };
+    // Like a name that leads to the old primary first, and to the new one afterwards.
+    let (name, addrs) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), [old.addr, new.addr]);
+    let builder = Client::builder().seed(name.local_addr().unwrap().to_string()).connect_timeout(TEST_TIMEOUT);
+    tokio::spawn(async move {
+        for addr in addrs {
+            let (mut from, mut to) = (name.accept().await.unwrap().0, TcpStream::connect(addr).await.unwrap());
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    });
+    let client = builder.deadline(TEST_TIMEOUT).build().await.unwrap();
+    Wire::connect(old.addr).assert_reply(&format!("REPLICAOF 127.0.0.1 {}", ports::find_free()), "+OK|");
+    let (one, other) = tokio::join!(client.incr("n"), client.incr("n"));
+    assert_eq!(one.unwrap() + other.unwrap(), 3);
 }

@@ -4,6 +4,7 @@ mod addresses;
 mod limits;
 mod paths;
 mod routine;
+mod services;
 mod starts;
 mod stops;
 

@@ -2,7 +2,7 @@
 //!
 //! | case | what is measured |
 //! |---|---|
-//! | `throughput` | GET and SET from many tasks: requests a second and CPU per request, against redis-rs |
+//! | `throughput` | GET and the hit of a table, from many tasks: requests a second and CPU per request, against redis-rs |
 //! | `local` | hits of local memory, and the delay until it shows a write that another client made |
 //! | `kill` | errors and the slowest call of idempotent commands while a node is killed |
 

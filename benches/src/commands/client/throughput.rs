@@ -72,7 +72,7 @@ fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender
 
 fn results_table(args: &ClientArgs, contenders: &[Contender], samples: &[Samples]) -> Table {
     let title = format!(
-        "GET and SET in equal parts from {} tasks, {} B values, three nodes; medians of {} rounds",
+        "Hits from {} tasks, {} B values, three nodes; medians of {} rounds",
         args.tasks, args.value_size, args.rounds
     );
     let columns = [

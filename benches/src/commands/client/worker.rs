@@ -69,7 +69,11 @@ impl ClientRoundResult {
 }
 
 async fn measure_client_round(args: &WorkerArgs) -> Result<ClientRoundResult> {
-    let driver = ConnectedClient::connect(args.contender, &args.nodes).await?;
+    let value = Bytes::from(vec![b'v'; args.value_size]);
+    let mut driver = ConnectedClient::connect(args.contender, &args.nodes, value.clone()).await?;
+    for key in 0..args.keys {
+        driver.set(&format!("key:{key:012}"), &value).await;
+    }
     // Opens connections to all nodes and warms up memory before anything is measured.
     run_request_tasks(&driver, args, args.requests / 20 + 1).await?;
     let pid = std::process::id();
@@ -92,11 +96,9 @@ async fn run_request_tasks(
     requests: u64,
 ) -> Result<(u64, Histogram<u64>)> {
     let left = Arc::new(AtomicU64::new(requests));
-    let value = Bytes::from(vec![b'v'; args.value_size]);
     let mut tasks = JoinSet::new();
     for seed in 0..args.tasks {
-        let (driver, value) = (driver.clone(), value.clone());
-        tasks.spawn(send_requests(driver, left.clone(), fastrand::Rng::with_seed(u64::from(seed)), args.keys, value));
+        tasks.spawn(send_requests(driver.clone(), left.clone(), fastrand::Rng::with_seed(u64::from(seed)), args.keys));
     }
     let (mut errors, mut latencies) = (0, new_histogram()?);
     while let Some(done) = tasks.join_next().await {
@@ -112,14 +114,13 @@ async fn send_requests(
     left: Arc<AtomicU64>,
     mut rng: fastrand::Rng,
     keys: u64,
-    value: Bytes,
 ) -> Result<(u64, Histogram<u64>)> {
     let (mut errors, mut latencies) = (0, new_histogram()?);
     let take_one = |left: u64| left.checked_sub(1);
     while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_one).is_ok() {
         let key = format!("key:{:012}", rng.u64(..keys));
         let began = Instant::now();
-        let is_ok = if rng.bool() { driver.get(&key).await } else { driver.set(&key, &value).await };
+        let is_ok = driver.get(&key).await;
         latencies.saturating_record(began.elapsed().as_nanos() as u64);
         errors += u64::from(!is_ok);
     }

@@ -58,6 +58,14 @@ impl InMemory {
         }
     }
 
+    pub(super) fn extend(&self, name: &Bytes, ttl_ms: u64) {
+        self.keys
+            .lock()
+            .get_mut(name)
+            .into_iter()
+            .for_each(|key| key.until_ms = key.until_ms.max(self.now_ms() + ttl_ms));
+    }
+
     pub(super) fn delete(&self, name: &Bytes) {
         self.keys.lock().remove(name);
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 pub(super) use self::{
     in_memory::InMemory,
     remote::RemoteStore,
-    reply::{Failure, Fetched, Token},
+    reply::{Failure, Fetched, Release, Token},
     tracking::{InvalidationListener, Listeners, TrackingGuarantee},
 };
 use crate::ClientError;
@@ -66,12 +66,19 @@ impl Store {
         }
     }
 
-    /// Gives up a lease, so that another process can load at once. With `is_unstorable` the node grants no lease for a
-    /// second, so processes load in parallel instead of waiting for a value that never arrives.
-    pub(super) async fn release(&self, name: &Bytes, token: &Token, is_unstorable: bool) {
+    /// Gives up a lease, so that another process can load at once.
+    pub(super) async fn release(&self, name: &Bytes, token: &Token, why: Release) {
         match self {
-            Self::Remote(remote) => remote.release(name, token, is_unstorable).await,
+            Self::Remote(remote) => remote.release(name, token, why).await,
             Self::InMemory(map) => map.release(name, token),
+        }
+    }
+
+    /// Raises a key's TTL. A failure only lets the key expire earlier.
+    pub(super) async fn extend(&self, name: &Bytes, ttl_ms: u64) {
+        match self {
+            Self::Remote(remote) => remote.extend(name, ttl_ms).await,
+            Self::InMemory(map) => map.extend(name, ttl_ms),
         }
     }
 

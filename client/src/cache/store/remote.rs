@@ -3,18 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
-use tokio::time::{Instant, timeout};
+use parking_lot::RwLock;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    reply::{Failure, Fetched, Token},
+    reply::{Failure, Fetched, Release, Token},
     tracking::{Listeners, Tracker, TrackingGuarantee},
 };
-use crate::{Client, ClientError, Cmd, request::Purpose, topology::NodeLink};
-
-/// The shortest time between two warnings about refused commands.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+use crate::{
+    Client, ClientError, Cmd, cache::limit::WarningLimit, request::Purpose, runtime::timeout_while_running,
+    topology::NodeLink,
+};
 
 /// An owner that has timed out. Tables skip it until `probe`, a background EXISTS, finishes in time.
 struct OpenBreaker {
@@ -24,11 +24,14 @@ struct OpenBreaker {
 }
 
 pub(crate) struct RemoteStore {
+    /// Has no deadline of its own, because a stall of this process would use that up.
     client: Client,
+    /// The client as it was given, for invalidations and probes.
+    with_deadline: Client,
     timeout: Duration,
     breakers: RwLock<Vec<OpenBreaker>>,
     tracker: Tracker,
-    warned_at: Mutex<Option<Instant>>,
+    warnings: WarningLimit,
 }
 
 fn key_command(name: &str, key: &[u8], purpose: Purpose) -> Cmd {
@@ -39,7 +42,14 @@ fn key_command(name: &str, key: &[u8], purpose: Purpose) -> Cmd {
 
 impl RemoteStore {
     pub(crate) fn new(client: Client, timeout: Duration) -> Self {
-        Self { client, timeout, breakers: RwLock::default(), tracker: Tracker::default(), warned_at: Mutex::default() }
+        Self {
+            timeout: timeout.min(client.deadline),
+            client: client.with_deadline(Duration::MAX),
+            with_deadline: client,
+            breakers: RwLock::default(),
+            tracker: Tracker::default(),
+            warnings: WarningLimit::default(),
+        }
     }
 
     pub(super) async fn get(
@@ -88,22 +98,29 @@ impl RemoteStore {
         self.run_with_breaker(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms))).await
     }
 
-    pub(super) async fn release(&self, name: &Bytes, token: &Token, is_unstorable: bool) {
+    pub(super) async fn release(&self, name: &Bytes, token: &Token, why: Release) {
         if let Token::Lease(token) = token {
-            let release = key_command("RELEASE", name, Purpose::Table)
-                .arg(token)
-                .flag("ABSENT", is_unstorable)
-                .flag("1", is_unstorable);
+            let options: &[&str] = match why {
+                Release::Unused => &[],
+                Release::Failed => &["FAILED"],
+                Release::Unstorable => &["ABSENT", "1"],
+            };
+            let release = key_command("RELEASE", name, Purpose::Table).arg(token).args(options);
             let _ = self.run_with_breaker(name, self.client.cmd(release)).await;
         }
     }
 
+    pub(super) async fn extend(&self, name: &Bytes, ttl_ms: u64) {
+        let extend = key_command("PEXPIRE", name, Purpose::Table).arg(ttl_ms).arg("GT");
+        let _ = self.run_with_breaker(name, self.client.cmd(extend)).await;
+    }
+
     pub(super) async fn delete(&self, name: &Bytes) -> Result<(), ClientError> {
-        match self.client.query::<i64>(key_command("RELEASE", name, Purpose::Invalidation).arg("ALL")).await {
+        match self.with_deadline.query::<i64>(key_command("RELEASE", name, Purpose::Invalidation).arg("ALL")).await {
             Ok(1) => Ok(()),
             Err(error) if !matches!(error.code(), Some("ERR" | "NOPERM")) => Err(error),
             // Fall back to DEL: Valkey and Redis do not support `RELEASE … ALL`.
-            _ => self.client.cmd(key_command("DEL", name, Purpose::Invalidation)).await.map(drop),
+            _ => self.with_deadline.cmd(key_command("DEL", name, Purpose::Invalidation)).await.map(drop),
         }
     }
 
@@ -127,18 +144,16 @@ impl RemoteStore {
         if self.is_breaker_open(&self.breakers.read(), name) {
             return Err(Failure::Unreachable);
         }
-        match timeout(self.timeout, request).await {
-            Ok(Ok(reply)) => return Ok(reply),
-            Err(_) | Ok(Err(ClientError::Timeout { .. })) => self.open_breaker(name),
-            Ok(Err(ClientError::Server(error))) if !error.is_node_fault() => {
-                let mut warned_at = self.warned_at.lock();
-                if warned_at.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
-                    *warned_at = Some(Instant::now());
+        match timeout_while_running(self.timeout, request).await {
+            Some(Ok(reply)) => return Ok(reply),
+            None => self.open_breaker(name),
+            Some(Err(ClientError::Server(error))) if !error.is_node_fault() => {
+                if self.warnings.is_due() {
                     tracing::warn!(%error, "a node refuses a table's command, so values are kept for only a second");
                 }
                 return Err(Failure::Refused);
             }
-            Ok(Err(error)) => tracing::debug!(%error, "a table's command has failed"),
+            Some(Err(error)) => tracing::debug!(%error, "a table's command has failed"),
         }
         Err(Failure::Unreachable)
     }
@@ -154,7 +169,7 @@ impl RemoteStore {
             node = owner.as_deref(),
             "a node does not reply in time: its keys are loaded without it until it does"
         );
-        let (client, limit) = (self.client.clone(), self.timeout.min(self.client.deadline));
+        let (client, limit) = (self.with_deadline.clone(), self.timeout);
         let probe = key_command("EXISTS", name, Purpose::Table);
         let probe = tokio::spawn(async move {
             loop {

@@ -25,3 +25,13 @@ pub(crate) enum Failure {
     /// The value cannot be stored although the node works: its memory is full, or the user lacks a permission.
     Refused,
 }
+
+/// Why a lease is given up without a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Release {
+    Unused,
+    /// The other processes then load at once, and do not fail one after the other.
+    Failed,
+    /// The node then grants no lease for a second, so that nobody waits for a value that never arrives.
+    Unstorable,
+}

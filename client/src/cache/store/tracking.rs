@@ -167,7 +167,7 @@ impl Tracker {
         listeners: &Arc<Listeners>,
         get: &Cmd,
     ) -> Option<(Option<Bytes>, TrackingGuarantee)> {
-        if !inner.is_ready() || !owner.breaker.is_closed_relaxed() {
+        if !inner.is_ready() || !owner.is_responsive() {
             return None;
         }
         let feed = self.connection_to(inner, owner, listeners);

@@ -442,6 +442,11 @@ impl Queue {
         self.taken_len = 0;
     }
 
+    /// Whether a request among the first `written` bytes of the connection has no reply yet.
+    pub(crate) fn awaits_reply(&self, written: u64) -> bool {
+        self.in_flight.front().is_some_and(|pending| pending.executable_after_bytes <= written)
+    }
+
     /// Whether encoded requests wait to be taken for writing.
     pub(crate) fn has_output(&self) -> bool {
         !self.out.is_empty()

@@ -32,7 +32,7 @@ pub enum ReadPolicy {
 pub(crate) struct Candidate {
     /// Whether the node owns the slot.
     pub(crate) is_owner: bool,
-    /// Whether the node is connected and its breaker allows requests.
+    /// Whether the node is known to reply.
     pub(crate) is_available: bool,
     /// Whether the node is in the client's zone.
     pub(crate) is_same_zone: bool,

@@ -1,0 +1,69 @@
+//! Tags: names for things that values depend on.
+//!
+//! A tag is an ordinary key with a random value, its *stamp*. A value records a digest of the stamps from before its
+//! load, and is valid while they are unchanged. So deleting the key invalidates the tag, and a lost stamp costs only
+//! misses.
+
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::store::{Fetched, Store};
+use crate::join::{join_all, join_in_chunks};
+
+/// The most tags of a value. Each costs every hit one more read.
+pub(super) const TAGS_MAX: usize = 8;
+
+/// How often a load tries to read or make a stamp that others make or delete at the same time.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Combines stamps, in any order. `None`: one is missing. Never 0, which stands for a table without tags.
+pub(super) fn digest<'a>(mut stamps: impl Iterator<Item = Option<&'a Bytes>>) -> Option<u64> {
+    stamps.try_fold(1, |sum: u64, stamp| Some(sum.wrapping_add(xxh3_64(stamp?) << 1)))
+}
+
+/// Returns the digest of the present stamps.
+pub(super) async fn read(store: &Store, tags: &[Bytes]) -> Option<u64> {
+    let stamps = join_all(tags.iter().map(|tag| store.get(tag, None))).await;
+    digest(stamps.iter().map(|read| read.as_ref().ok()?.0.as_ref()))
+}
+
+/// Returns the stamps for loads of values that last for `life_ms`. Leaves out those that the store has not confirmed.
+pub(super) async fn read_or_make(store: &Store, mut tags: Vec<Bytes>, life_ms: u64) -> HashMap<Bytes, Bytes> {
+    tags.sort_unstable();
+    tags.dedup();
+    let stamps = join_in_chunks(tags.iter(), |tag| read_or_make_one(store, tag, life_ms)).await;
+    tags.into_iter().zip(stamps).filter_map(|(tag, stamp)| Some((tag, stamp?))).collect()
+}
+
+/// Makes a stamp with a token, so that a write which arrives late cannot bring a deleted stamp back.
+async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Option<Bytes> {
+    for attempt in 0..ATTEMPTS_MAX {
+        // Making a stamp takes no time, so take another client's lease over instead of waiting for it.
+        let lease = if attempt == 0 { Duration::from_secs(60) } else { Duration::ZERO };
+        match store.fetch(tag, false, lease).await.ok()? {
+            // A token beside a stamp says that the stamp was made within the `LAG` after a change.
+            Fetched { token: Some(token), .. } => {
+                // The system seeds `RandomState`, so processes that start alike still make different stamps.
+                let stamp = Bytes::from(format!("{:016x}", RandomState::new().hash_one(tag)));
+                if store.fill(tag, &token, stamp.clone(), 2 * life_ms).await.ok()? {
+                    return Some(stamp);
+                }
+            }
+            Fetched { value: Some(stamp), ttl_ms, .. } => {
+                // Otherwise all values with this tag would expire together with the stamp.
+                if ttl_ms < Some(life_ms) {
+                    store.extend(tag, 2 * life_ms).await;
+                }
+                return Some(stamp);
+            }
+            _ => {}
+        }
+    }
+    None
+}

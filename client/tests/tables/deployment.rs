@@ -1,0 +1,124 @@
+//! What a service meets in an ordinary week.
+
+use std::sync::Arc;
+
+use rondache_client::{SubscriptionEvent, cache::TableError};
+use tokio::{
+    sync::{Barrier, Notify},
+    time::timeout,
+};
+
+use super::*;
+
+#[tokio::test]
+async fn lease_ends_with_the_connection_of_its_holder() {
+    let (node, admin, _) = start_node_with_proxy().await;
+    run_command(&admin, "SHIELD SET row: LEASE 60s").await;
+    let holder = node.client().await;
+    run_command(&holder, "FETCH row:7").await;
+    holder.close().await;
+    let rows = cache_with_own_client(node.client_builder()).await.table("row", TTL).load_timeout(TTL);
+    assert_eq!(with_counting_loader(rows).with_deadline(TEST_TIMEOUT).get(&7).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn processes_do_not_fail_in_turn() {
+    let (node, mut calls) = (TestNode::start(), JoinSet::new());
+    let origin = Arc::new((AtomicU64::new(0), Barrier::new(11)));
+    for _ in 0..12 {
+        let table = cache_with_own_client(node.client_builder()).await.table("row", TTL);
+        let rows: Table<u64, u64> = table.loader_with(origin.clone(), |origin, _| async move {
+            // After the first failure, the other loads end only if they all run at once.
+            if origin.0.fetch_add(1, SeqCst) > 0 {
+                origin.1.wait().await;
+            }
+            Err("the query fails".into())
+        });
+        calls.spawn(async move { rows.get(&7).await });
+    }
+    assert!(calls.join_all().await.iter().all(|result| matches!(result, Err(TableError::Load(_)))));
+}
+
+#[tokio::test]
+async fn stall_of_the_service_causes_no_loads() {
+    let (node, keys) = (TestNode::start(), Vec::from_iter(0..200));
+    let cache =
+        Cache::builder().read_timeout(Duration::from_secs(2)).build(node.client().await.with_deadline(Duration::MAX));
+    let rows = with_counting_loader(cache.table("row", TTL));
+    let before = rows.get_many(&keys).await.unwrap();
+    // The fault under test: the only thread blocks while the reads are under way.
+    let (after, ()) =
+        tokio::join!(rows.get_many(&keys), async { std::thread::park_timeout(Duration::from_millis(2100)) });
+    assert_eq!(after.unwrap(), before);
+}
+
+#[tokio::test]
+async fn pending_invalidations_are_retried_at_a_limited_rate() {
+    let (node, admin, _) = start_node_with_proxy().await;
+    let client = node.client().await;
+    let rows = with_counting_loader(Cache::new(client.clone()).table("row", TTL));
+    rows.get(&2999).await.unwrap();
+    run_command(&admin, "CONFIG SET write-acks 1").await;
+    let attempts = async || {
+        let errors: String = admin.query(Cmd::new("INFO").arg("errorstats")).await.unwrap();
+        errors.lines().find_map(|line| line.strip_prefix("errorstat_NOREPLICAS:count=")?.parse::<f64>().ok()).unwrap()
+    };
+    for key in 0..3000 {
+        rows.invalidate(&key).await.unwrap_err();
+    }
+    let (began, before) = (Instant::now(), attempts().await);
+    wait_until("retries go on", async || attempts().await > before + 1000.0).await;
+    assert!(began.elapsed() > Duration::from_millis(900));
+    run_command(&admin, "CONFIG SET write-acks 0").await;
+    wait_until("the last key is deleted", async || rows.get(&2999).await.unwrap() > 1).await;
+}
+
+#[tokio::test]
+async fn changes_of_channels_and_a_slow_reader_lose_no_message() {
+    let node = TestNode::start();
+    let client = node.client().await;
+    let mut news = client.subscribe(["news", "room"]).await.unwrap();
+    for number in 0..3000 {
+        news.remove("room");
+        if number % 2 == 0 {
+            tokio::task::yield_now().await;
+        }
+        news.add("room");
+        client.publish("news", number).await.unwrap();
+    }
+    for number in 0..3000 {
+        let event = timeout(TEST_TIMEOUT, news.next_event()).await.unwrap();
+        assert!(
+            matches!(&event, Some(SubscriptionEvent::Message(it)) if it.payload == number.to_string()),
+            "{event:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn tagged_hit_takes_one_round_trip() {
+    let (_node, _, proxy) = start_node_with_proxy().await;
+    let cache = cache_with_own_client(proxy.builder()).await;
+    let pages = with_counting_loader(cache.table("page", TTL).tags(|id| [format!("post:{id}"), "theme".into()]));
+    pages.get(&7).await.unwrap();
+    let together = Arc::new(Notify::new());
+    let seen = together.clone();
+    proxy.set_traffic_rule(move |bytes| {
+        ["page:7", "tag:post:7", "tag:theme"].iter().all(|key| bytes.contains(key)).then(|| seen.notify_one());
+        ProxyAction::Pass
+    });
+    assert_eq!(pages.get(&7).await.unwrap(), 1);
+    timeout(Duration::ZERO, together.notified()).await.expect("one packet has all reads");
+}
+
+#[tokio::test]
+async fn tagged_value_from_a_lagging_origin_is_loaded_again() {
+    let (node, admin, _) = start_node_with_proxy().await;
+    run_command(&admin, "SHIELD SET tag: LEASE 200ms LAG 2s").await;
+    let cache = cache_with_own_client(node.client_builder()).await;
+    let pages = with_counting_loader(cache.table("page", TTL).tags(|_| ["theme"]));
+    cache.invalidate_tags(["theme"]).await.unwrap();
+    // The second load would extend the stamp, if the node allowed that.
+    let (_, last) = (pages.get(&7).await.unwrap(), pages.get(&8).await.unwrap());
+    wait_until("the page is loaded again", async || pages.get(&8).await.unwrap() > last).await;
+}
