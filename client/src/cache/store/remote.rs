@@ -117,7 +117,7 @@ impl RemoteStore {
 
     pub(super) async fn delete(&self, name: &Bytes) -> Result<(), ClientError> {
         match self.with_deadline.query::<i64>(key_command("RELEASE", name, Purpose::Invalidation).arg("ALL")).await {
-            Ok(1) => Ok(()),
+            Ok(_) => Ok(()),
             Err(error) if !matches!(error.code(), Some("ERR" | "NOPERM")) => Err(error),
             // Fall back to DEL: Valkey and Redis do not support `RELEASE … ALL`.
             _ => self.with_deadline.cmd(key_command("DEL", name, Purpose::Invalidation)).await.map(drop),

@@ -71,12 +71,13 @@ function withCommands(remedy) {
   return html("p.muted", {}, parts.map((part, at) => (at % 3 === 0 ? part : part && command(part))));
 }
 
-function health({ health, problems, growth }) {
+function health({ health, problems, growth, invalidators }) {
   const item = ({ members = [], what, remedy }) =>
     html("li", {}, html("p", {}, members.length > 0 && html("b", {}, `${members.join(", ")}: `), what), withCommands(remedy));
   return note(health.level,
     html("h2", { "aria-live": "polite" }, status(health.level, health.sentence)),
     problems.length > 0 && html("ul.problems", {}, problems.map(item)),
+    ...invalidators.map((line) => html("p", {}, line.replace(/^t/, "T"))),
     growth && html("p", {}, growth.answer),
     growth?.obstacles.length > 0 && html("ul.problems", {}, growth.obstacles.map(item)));
 }

@@ -281,6 +281,8 @@ pub struct Advice {
     pub advice: Vec<Recommendation>,
     /// The names of the members whose samples are missing.
     pub silent_members: Vec<String>,
+    /// A line for each working invalidator.
+    pub invalidators: Vec<String>,
 }
 
 /// The context that is needed to write a report for one user.

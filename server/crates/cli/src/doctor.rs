@@ -71,6 +71,8 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     hints.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "\nnote: {what}\n  → {remedy}"));
     // A user who may not ask for advice still gets the checks.
     let advice = client.query_json("ADVISE").unwrap_or_default();
+    let invalidators = advice["invalidators"].as_array().into_iter().flatten().filter_map(|line| line.as_str());
+    invalidators.for_each(|line| _ = writeln!(text, "\n{line}"));
     avalanche_advice(&advice).for_each(|it| _ = write!(text, "\nnote: {}", render_recommendation(it)));
     if let Some(Growth { answer, obstacles }) = status.growth.as_ref().filter(|_| !status.is_searching_for_cluster()) {
         let _ = writeln!(text, "\n{answer}");

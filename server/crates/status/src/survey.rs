@@ -58,6 +58,8 @@ pub struct MemberDetails {
     pub rules: Vec<RuleCounts>,
     /// The member's latest slow commands.
     pub slow: Vec<SlowCommand>,
+    /// A line for each working invalidator whose reports the member owns.
+    pub invalidators: Vec<String>,
     /// Its current problems.
     pub problems: Vec<Problem>,
 }

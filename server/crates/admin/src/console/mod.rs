@@ -173,7 +173,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
     let mut status = node.cluster_status_with_own_stats(node.count_keys().owned);
     // Hide the free memory (headroom) if all members evict keys: such a cache is meant to be full.
     status.headroom_bytes.take_if(|_| gathered.members.iter().all(|member| member.observed.evicts));
-    let forecast = node.advise(&gathered, &visitor.user).forecast;
+    let Advice { forecast, invalidators, .. } = node.advise(&gathered, &visitor.user);
     let problems = problems_of(&status, &gathered);
     let (level, sentence) = health_summary(&status, problems.len());
     let members = status.members.iter().zip(0..).map(|(member, place)| {
@@ -193,7 +193,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
         "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
         "replicas": status.replicas, "health": { "level": level, "sentence": sentence }, "problems": problems,
-        "growth": status.growth,
+        "growth": status.growth, "invalidators": invalidators,
         "members": Vec::from_iter(members), "owners": owners, "moving": moving,
         "history": *history.points.lock(), "events": *history.events.lock(), "forecast": forecast,
     }))

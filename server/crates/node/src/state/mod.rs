@@ -4,6 +4,7 @@ mod access;
 pub mod activity;
 pub mod blocked;
 pub(crate) mod cluster_status;
+mod invalidators;
 pub mod meter;
 pub mod progress;
 pub mod snapshots;

@@ -66,6 +66,8 @@ pub struct Survey {
     periods: Mutex<Option<[CountersAt; 3]>>,
     /// This node's latest traffic figures.
     pulse: Mutex<RecentTraffic>,
+    /// A line for each working invalidator whose reports this node owns.
+    pub(super) invalidators: Mutex<Vec<String>>,
 }
 
 /// The node's hits, misses and evictions at a moment.
@@ -226,6 +228,7 @@ impl Node {
             hot_keys: self.store.sampler().hot_keys(),
             rules: settings.shield.iter().map(counts).collect(),
             slow: self.command_logs.slow.newest(SLOW_COMMANDS_SHOWN_MAX).into_iter().filter_map(slow_command).collect(),
+            invalidators: self.survey.invalidators.lock().clone(),
             problems: self.cluster.problems.list(),
         }
     }
@@ -305,6 +308,7 @@ impl Node {
         };
         advice.add_families_and_advice(gathered.members.iter().flat_map(|member| &member.families), &reader);
         advice.forecast = Forecast::new(gathered.members.iter().flat_map(|member| &member.expirations), &reader);
+        advice.invalidators = gathered.members.iter().flat_map(|member| member.invalidators.clone()).collect();
         advice.silent_members.clone_from(&gathered.silent);
         advice
     }

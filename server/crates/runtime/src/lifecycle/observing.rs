@@ -127,6 +127,7 @@ impl ConsoleStatsCollector {
         pulse.observed = node.collect_advice_stats();
         node.survey.publish_pulse(pulse);
         node.survey.drop_expired_details();
+        node.check_invalidators();
         let status = node.cluster.status(&node.settings.load());
         self.history.record_status_changes(&status, now_ms);
         if is_step {

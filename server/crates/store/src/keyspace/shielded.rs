@@ -635,14 +635,16 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Deletes a key and invalidates all of its lease tokens. Even if no rule protects the key, the reply waits until a
-    /// replica has the deletion, so that a failover does not bring the old value back.
-    pub fn invalidate_key(&mut self, key: &Key<'_>) {
+    /// replica has the deletion, so that a failover does not bring the old value back. Returns whether it existed.
+    pub fn invalidate_key(&mut self, key: &Key<'_>) -> bool {
         self.enable_lease_tokens();
-        if self.remove(key) {
+        let existed = self.remove(key);
+        if existed {
             self.notify_change(key, EventClass::GENERIC, "del");
             self.record_effect(key, &[b"DEL", key.bytes]);
         }
         self.shield.is_invalidating = true;
+        existed
     }
 
     /// Records that a load has failed. Until the key is written, each FETCH then gets a token without waiting.

@@ -128,14 +128,14 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// time that the origin has no value. With `FAILED`, clients no longer wait for each other until the key is written.
 /// Replies with 0 if the token is no longer valid.
 ///
-/// `RELEASE key ALL` deletes the key, which invalidates all its tokens, and replies with 1. Unlike DEL, it waits for a
+/// `RELEASE key ALL` deletes the key, which invalidates all its tokens, and replies as DEL. Unlike DEL, it waits for a
 /// replica's acknowledgement even if no shield rule covers the key.
 pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let absent_ms = match args.len() {
         3 if args.is(2, "ALL") => {
-            ctx.ks.invalidate_key(&key);
-            ctx.reply.integer(1);
+            let existed = ctx.ks.invalidate_key(&key);
+            ctx.reply.integer(existed.into());
             return Ok(());
         }
         3 => None,
