@@ -118,6 +118,14 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'rondache_invalidator_problems{job="cache",instance="a"}', values: 0x9 1x20 }
+    promql_expr_test:
+      - expr: &RondacheInvalidatorDegraded 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheInvalidatorDegraded",alertstate="firing"})'
+        eval_time: 11m
+      - { expr: *RondacheInvalidatorDegraded, eval_time: 12m, exp_samples: [{ labels: '{job="cache",severity="warning"}', value: 1 }] }
+
+  - interval: 1m
+    input_series:
       - { series: 'rondache_invalidator_slot_bytes{job="cache",instance="a"}', values: 1000x9 3000000000x20 }
     promql_expr_test:
       - expr: &RondacheInvalidatorHoldsLog 'sum without (alertname, alertstate) (ALERTS{alertname="RondacheInvalidatorHoldsLog",alertstate="firing"})'

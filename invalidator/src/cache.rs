@@ -3,17 +3,13 @@
 use std::{
     collections::{BTreeSet, HashMap},
     env,
+    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
-use rondache_client::{Client, ClientError, Cmd};
+use rondache_client::{Bytes, Client, Cmd, Value};
 
-use crate::{
-    Error, Result,
-    changes::Batch,
-    config::{Config, tls_config_from_ca_file},
-    metrics,
-};
+use crate::{Error, Result, changes::Batch, config::Config, metrics, tables::Shapes, template::Template, tls};
 
 const KEYS_PER_PIPELINE: usize = 2000;
 /// An owner waits one second for its replica, and then replies anyway. So only a reply within this shorter time proves
@@ -23,6 +19,13 @@ const DELETE_ATTEMPTS: usize = 5;
 /// The timeout is long, because INVALIDATE visits every key of the database. The client detects a frozen node
 /// within 20 s regardless.
 const INVALIDATE_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// The hash that `rondache doctor` and the console read. They tell a report's age from its TTL.
+const REPORTS_KEY: &str = "rondache:invalidators";
+const REPORT_TTL_S: u64 = 24 * 3600;
+
+/// `check` looks at the cache's keys for this long for each pattern.
+const SAMPLE_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct Cache<'a> {
     config: &'a Config,
@@ -40,7 +43,7 @@ impl<'a> Cache<'a> {
             builder = builder.password(password);
         }
         if let Some(path) = &nodes.ca_file {
-            builder = builder.tls(tls_config_from_ca_file(path)?);
+            builder = builder.tls(tls::config_from_ca_file(path)?);
             if let Some(name) = nodes.tls_server_name() {
                 builder = builder.tls_name(name);
             }
@@ -51,24 +54,109 @@ impl<'a> Cache<'a> {
             // Check the permission for RELEASE. With an invalid token the command changes nothing.
             cache.client.cmd(Cmd::new("RELEASE").arg(&template.head).arg("void")).await?;
         }
+        cache.shapes().await?;
         Ok(cache)
     }
 
-    /// Deletes the batches' keys and prefixes. Returns when the replicas have the deletions.
-    pub(crate) async fn delete<'b>(&self, batches: impl Iterator<Item = &'b Batch<'b>> + Clone) -> Result<()> {
-        let mut keys = batches.clone().flat_map(Batch::keys).peekable();
+    fn own_name(&self) -> String {
+        format!("{}/{}", self.config.postgres.database, self.config.postgres.publication)
+    }
+
+    fn shapes_key(&self) -> String {
+        format!("rondache:invalidator:{}", self.own_name())
+    }
+
+    /// The shapes of the tables for which the cached keys are right.
+    pub(crate) async fn shapes(&self) -> Result<Shapes> {
+        let texts: HashMap<String, String> = self.client.query(Cmd::new("HGETALL").arg(self.shapes_key())).await?;
+        Ok(texts.into_iter().filter_map(|(name, text)| Some((name, toml::from_str(&text).ok()?))).collect())
+    }
+
+    pub(crate) async fn store_shapes(&self, shapes: &Shapes) -> Result<()> {
+        let fields = shapes.iter().flat_map(|(name, shape)| [name.clone(), toml::to_string(shape).unwrap_or_default()]);
+        self.write_fields(&self.shapes_key(), fields.collect()).await
+    }
+
+    /// Forgets the shapes of tables that are not in the file, whose changes this instance ignores.
+    pub(crate) async fn forget_other_shapes(&self) -> Result<()> {
+        for name in self.shapes().await?.keys().filter(|name| !self.config.tables.contains_key(*name)) {
+            self.client.cmd(Cmd::new("HDEL").arg(self.shapes_key()).arg(name)).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn report(&self, report: String) -> Result<()> {
+        self.write_fields(REPORTS_KEY, vec![self.own_name(), report]).await
+    }
+
+    pub(crate) async fn remove_report(&self) -> Result<()> {
+        Ok(self.client.cmd(Cmd::new("HDEL").arg(REPORTS_KEY).arg(self.own_name())).await.map(drop)?)
+    }
+
+    /// A full or failing node must not hold up deletions, so only a missing permission is an error.
+    async fn write_fields(&self, key: &str, fields: Vec<String>) -> Result<()> {
+        let write =
+            Cmd::new("HSETEX").arg(key).arg("EX").arg(REPORT_TTL_S).arg("FIELDS").arg(fields.len() / 2).args(fields);
+        match self.client.cmd(write).await {
+            Err(error) if error.code() == Some("NOPERM") => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Says if no cached key matches a template, or if its keys have no rule.
+    pub(crate) async fn doubts_about(&self, template: &Template) -> Result<Vec<String>> {
+        let (source, pattern, mut doubts) = (&template.source, template.pattern(), Vec::new());
+        if self.find_key(&pattern).await?.is_none() {
+            doubts.push(match self.find_key(&format!("*{pattern}*")).await? {
+                Some(key) => format!(
+                    "No cached key matches {source:?}, but there is {:?}. Does the template lack a part?",
+                    String::from_utf8_lossy(&key)
+                ),
+                None => format!(
+                    "No cached key matches {source:?}. If your application has run, check the template and `db`."
+                ),
+            });
+        }
+        if self.client.cmd(Cmd::new("SHIELD").arg("GET").arg(&template.head)).await? == Value::Null {
+            doubts.push(format!(
+                "{source:?} has no rule. Unless it is a tag, a slow load can store an old value: SHIELD SET {:?}",
+                template.head
+            ));
+        }
+        Ok(doubts)
+    }
+
+    async fn find_key(&self, pattern: &str) -> Result<Option<Bytes>> {
+        let (mut cursor, mut keys): (String, Vec<Bytes>) = ("0".to_owned(), Vec::new());
+        let began = Instant::now();
+        while began.elapsed() < SAMPLE_TIME_MAX {
+            (cursor, keys) =
+                self.client.query(Cmd::new("SCAN").args([&cursor, "MATCH", pattern, "COUNT", "1000"])).await?;
+            if cursor == "0" || !keys.is_empty() {
+                break;
+            }
+        }
+        Ok(keys.pop())
+    }
+
+    /// Deletes the batches' keys. Returns when the replicas have the deletions.
+    pub(crate) async fn delete<'b>(&self, batches: impl Iterator<Item = &'b Batch<'b>>) -> Result<()> {
+        let mut keys = batches.flat_map(Batch::keys).peekable();
         while keys.peek().is_some() {
             self.delete_keys_and_leases(&Vec::from_iter(keys.by_ref().take(KEYS_PER_PIPELINE))).await?;
         }
-        self.invalidate(batches.flat_map(|batch| batch.prefixes.iter().copied()).collect()).await
+        Ok(())
     }
 
-    async fn delete_keys_and_leases(&self, keys: &[&str]) -> Result<()> {
+    async fn delete_keys_and_leases(&self, keys: &[(&str, &Template)]) -> Result<()> {
         for _ in 0..DELETE_ATTEMPTS {
             let commands =
-                Vec::from_iter(keys.iter().map(|key| Cmd::new("RELEASE").arg(key).arg("ALL").returning::<i64>()));
+                Vec::from_iter(keys.iter().map(|(key, _)| Cmd::new("RELEASE").arg(key).arg("ALL").returning::<u64>()));
             let began = Instant::now();
-            self.client.pipeline(commands).await?;
+            for ((_, template), found) in keys.iter().zip(self.client.pipeline(commands).await?) {
+                template.sent.fetch_add(1, Relaxed);
+                template.found.fetch_add(found, Relaxed);
+            }
             if began.elapsed() < REPLICA_ACK_TIME_MAX {
                 metrics::DELETIONS.add(keys.len() as u64);
                 return Ok(());
@@ -81,13 +169,7 @@ impl<'a> Cache<'a> {
         let patient = self.client.with_deadline(INVALIDATE_TIMEOUT);
         for prefix in prefixes {
             self.check_no_overlap_with_kept_keys().await?;
-            let send = || patient.query::<u64>(Cmd::new("INVALIDATE").arg(prefix));
-            let keys = match send().await {
-                // Retry with this client, which knows the other members. A new client could not connect if the failed
-                // node is the only seed.
-                Err(ClientError::MaybeExecuted { .. }) => send().await?,
-                reply => reply?,
-            };
+            let keys: u64 = patient.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
             tracing::info!(prefix, keys, "invalidated");
             metrics::PREFIX_INVALIDATIONS.add(1);
         }

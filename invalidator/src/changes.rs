@@ -10,6 +10,7 @@ use crate::{
     connection::{Connection, Lsn, Reader},
     metrics,
     pgoutput::{Event, Tuple, decode},
+    servers::Servers,
     template::Template,
     visibility::{Commits, wait_for_transactions_to_end},
 };
@@ -21,6 +22,8 @@ const BATCH_TARGET_BYTES: usize = 16 << 10;
 pub(crate) struct Batch<'a> {
     /// The keys to delete, each terminated by NUL, which PostgreSQL's text values cannot contain.
     keys: String,
+    /// The template of each key.
+    templates: Vec<&'a Template>,
     pub(crate) prefixes: BTreeSet<&'a str>,
     pub(crate) commits: Commits,
     /// The WAL position to confirm to PostgreSQL once the keys of this and all earlier batches are deleted. 0: none.
@@ -28,12 +31,14 @@ pub(crate) struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
-        self.keys.split_terminator('\0')
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (&str, &Template)> {
+        self.keys.split_terminator('\0').zip(self.templates.iter().copied())
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.keys.capacity() + self.commits.xids.capacity() * size_of::<u32>()
+        self.keys.capacity()
+            + self.templates.capacity() * size_of::<&Template>()
+            + self.commits.xids.capacity() * size_of::<u32>()
     }
 }
 
@@ -47,13 +52,18 @@ struct Relation<'a> {
     is_opaque: bool,
 }
 
-impl Relation<'_> {
-    fn append_keys(&self, rows: &[Tuple<'_>], out: &mut String) {
+impl<'a> Relation<'a> {
+    fn append_keys(&self, rows: &[Tuple<'_>], is_update: bool, batch: &mut Batch<'a>) {
         for (template, indexes) in &self.templates {
+            let is_same = |index: &usize| rows.iter().all(|row| row.get(*index) == rows[0].get(*index));
+            if is_update && template.watched.is_some() && indexes.iter().all(is_same) {
+                continue;
+            }
             let key = |row: &Tuple<'_>| template.render(indexes.iter().map(|index| *row.get(*index)?));
             let mut keys = Vec::from_iter(rows.iter().filter_map(key));
             keys.dedup();
-            out.extend(keys.iter().flat_map(|key| [key, "\0"]));
+            batch.keys.extend(keys.iter().flat_map(|key| [key, "\0"]));
+            batch.templates.extend(keys.iter().map(|_| template));
         }
     }
 }
@@ -75,8 +85,8 @@ pub(crate) struct ChangeStream<'a> {
 }
 
 impl<'a> ChangeStream<'a> {
-    pub(crate) async fn new(config: &'a Config, stream: Reader) -> Result<Self> {
-        let catalog = Connection::open(&config.postgres, &config.postgres.host).await?;
+    pub(crate) async fn new(config: &'a Config, servers: &Servers<'_>, stream: Reader) -> Result<Self> {
+        let catalog = servers.open_primary().await?;
         Ok(Self { config, stream, catalog, relations: HashMap::new(), transaction: None })
     }
 
@@ -96,7 +106,9 @@ impl<'a> ChangeStream<'a> {
                     let relation = self.resolve_relation(oid, name, &identity).await?;
                     self.relations.insert(oid, relation);
                 }
-                Event::Rows { oid, rows } => self.add_changed_rows(&mut batch, oid, Some(&rows))?,
+                Event::Rows { oid, rows, is_update } => {
+                    self.add_changed_rows(&mut batch, oid, Some((&rows, is_update)))?
+                }
                 Event::Truncate { oids } => {
                     oids.iter().try_for_each(|oid| self.add_changed_rows(&mut batch, *oid, None))?
                 }
@@ -109,12 +121,12 @@ impl<'a> ChangeStream<'a> {
     }
 
     /// Adds the keys of changed rows to the batch. `rows` is `None` if all rows have changed (TRUNCATE).
-    fn add_changed_rows(&mut self, batch: &mut Batch<'a>, oid: u32, rows: Option<&[Tuple<'_>]>) -> Result<()> {
+    fn add_changed_rows(&mut self, batch: &mut Batch<'a>, oid: u32, rows: Option<(&[Tuple<'_>], bool)>) -> Result<()> {
         let (Some(transaction), Some(relation)) = (&mut self.transaction, self.relations.get(&oid)) else {
             return Err(Error::Protocol("row"));
         };
         match rows {
-            Some(rows) if !relation.is_opaque => relation.append_keys(rows, &mut batch.keys),
+            Some((rows, is_update)) if !relation.is_opaque => relation.append_keys(rows, is_update, batch),
             _ => batch.prefixes.extend(relation.prefixes.iter().filter(|prefix| transaction.prefixes.insert(prefix))),
         }
         if batch.commits.xids.last() != Some(&transaction.xid) {
@@ -136,17 +148,6 @@ impl<'a> ChangeStream<'a> {
             wait_for_transactions_to_end(&mut self.catalog, self.transaction.as_ref().map(|open| open.xid).as_slice())
                 .await?;
             tables = self.configured_tables_of(oid).await?;
-        }
-        // A table that is not configured now may have been when this WAL was written, and have been dropped, renamed or
-        // detached since. So ignore it only if PostgreSQL's catalog still lists it under this name, and as published.
-        let is_unchanged = format!(
-            "({oid}, {}) IN (SELECT oid, relname FROM pg_class JOIN pg_get_publication_tables('{}') ON relid = oid)",
-            escape_literal(name),
-            self.config.postgres.publication
-        );
-        if tables.is_empty() && !self.catalog.query_bool(&is_unchanged).await? {
-            tracing::warn!("{name} has been dropped, renamed or detached, so its last changes invalidate all prefixes");
-            return Ok(Relation { prefixes: self.config.prefixes().collect(), is_opaque: true, ..relation });
         }
         let index_of = |column| identity.iter().find(|(name, _)| *name == column).map(|found| found.1).ok_or(column);
         for table in tables {

@@ -1,27 +1,25 @@
 //! Checks the database for settings that would make the invalidator miss a change or harm the database. The checks only
 //! read.
 
+use std::collections::BTreeSet;
+
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 
 use crate::{
     Error, Result,
     config::{Config, PostgresConfig, TableConfig},
     connection::{APPLICATION_NAME, Connection},
+    tables::{Part, Shape, Shapes},
     template::Template,
 };
 
 #[derive(Default)]
 pub(crate) struct Findings {
     /// A psql script that describes and fixes the problems.
-    script: Vec<String>,
-    /// Whether some changes are missing from the replication stream.
-    pub(crate) has_gap: bool,
-    /// Whether a table has a problem that the script cannot fix.
-    has_unfixable_table: bool,
-    /// The configured tables, each as its SQL name and its OID.
-    pub(crate) tables: Vec<[String; 2]>,
-    /// The partitions and child tables of the configured tables.
-    parts: Vec<String>,
+    pub(crate) script: Vec<String>,
+    /// Whether the publication exists. Without it there is no stream.
+    pub(crate) has_publication: bool,
+    pub(crate) shapes: Shapes,
 }
 
 impl Findings {
@@ -34,11 +32,6 @@ impl Findings {
     fn add_sql_comment(&mut self, text: &str) {
         self.script.push(format!("-- {}", text.replace(char::is_control, " ")));
     }
-
-    fn add_unfixable_problem(&mut self, problem: String) {
-        self.add_sql_comment(&problem);
-        self.has_unfixable_table = true;
-    }
 }
 
 /// Checks the server's settings and the user.
@@ -46,7 +39,7 @@ pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresC
     let grant =
         format!("-- The user may not read the log.\nALTER ROLE {} REPLICATION;", escape_identifier(&config.user));
     let faults = [
-        ("pg_is_in_recovery()", "-- This is a standby. Set `host` to the primary."),
+        ("current_setting('server_version_num')::int < 150000", "-- The invalidator needs PostgreSQL 15 or later."),
         (
             "current_setting('wal_level') <> 'logical'",
             "-- The log has no rows. Restart PostgreSQL after this:\nALTER SYSTEM SET wal_level = logical;",
@@ -72,37 +65,50 @@ pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresC
     Ok(Findings { script: script.collect(), ..Findings::default() })
 }
 
-/// Checks the server, the tables and the publication.
+/// Checks the publication and the tables.
 pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Findings> {
-    let mut findings = server_settings(primary, &config.postgres).await?;
-    let publication = &config.postgres.publication;
+    let (mut findings, publication) = (Findings::default(), &config.postgres.publication);
+    // Require all kinds of changes. Reject `publish_via_partition_root`, which hides the TRUNCATE of a partition. From
+    // version 18 on, UPDATE fails if the replica identity has a generated column that is not published.
+    let sql = format!(
+        "SELECT current_setting('server_version_num')::int >= 180000, p.xmin,
+            pubinsert AND pubupdate AND pubdelete AND pubtruncate AND NOT pubviaroot AND to_jsonb(p) ->> 'pubgencols' IS DISTINCT FROM 'n',
+            EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND slot_name ~ '^{publication}_t[0-9]+$'),
+            ARRAY(SELECT prrelid::regclass FROM pg_publication_rel WHERE prpubid = p.oid
+                EXCEPT SELECT inhrelid::regclass FROM pg_inherits EXCEPT SELECT to_regclass(unnest(ARRAY[{}])))
+         FROM (SELECT) one LEFT JOIN pg_publication p ON pubname = '{publication}'",
+        Vec::from_iter(config.tables.keys().map(|name| escape_literal(name))).join(",")
+    );
+    let [has_generated, version, is_complete, is_ours, others] = primary.query_row(&sql).await?;
+    let generated = if has_generated == "t" { ", publish_generated_columns = stored" } else { "" };
+    let options =
+        format!("(publish = 'insert, update, delete, truncate', publish_via_partition_root = false{generated})");
+    findings.has_publication = !version.is_empty();
+    if is_complete != "t" {
+        let (verb, word) = if findings.has_publication { ("ALTER", "SET") } else { ("CREATE", "WITH") };
+        findings.add_sql_comment("The publication must have all kinds of changes.");
+        findings.script.push(format!("{verb} PUBLICATION \"{publication}\" {word} {options};"));
+    }
     for (name, table) in &config.tables {
-        check_table(primary, name, table, publication, &mut findings).await?;
+        let mut shape = check_table(primary, name, table, publication, &mut findings).await?;
+        shape.head +=
+            &format!(" {version} {:?}", Vec::from_iter(table.keys.iter().map(|key| (&key.source, &key.watched))));
+        findings.shapes.insert(name.clone(), shape);
     }
-    // Require all kinds of changes. Reject `publish_via_partition_root`, which hides the TRUNCATE of a partition.
-    let is_complete = "pubinsert AND pubupdate AND pubdelete AND pubtruncate AND NOT pubviaroot";
-    let found =
-        primary.query(&format!("SELECT {is_complete} FROM pg_publication WHERE pubname = '{publication}'")).await?;
-    findings.has_gap |= found != [["t"]];
-    if findings.has_gap {
-        let sql = format!(
-            "SELECT relid::regclass FROM pg_publication, pg_get_publication_tables(pubname) WHERE pubname = '{publication}'"
-        );
-        let is_ours = |name: &String| findings.parts.contains(name) || findings.tables.iter().any(|[it, _]| it == name);
-        if let Some([other]) = primary.query(&sql).await?.iter().find(|[name]| !is_ours(name)) {
-            findings.add_unfixable_problem(format!(
-                "The publication lacks changes, and has {other} for another reader. Drop it, or change `publication`."
-            ));
-        }
-    }
-    // Publish the tables last, because UPDATE fails on a published table without a replica identity.
-    if findings.has_gap && !findings.has_unfixable_table {
-        let tables = Vec::from_iter(findings.tables.iter().map(|[name, _]| name.as_str())).join(", ");
-        findings.add_sql_comment("The publication must have all changes of the tables.");
-        findings.script.extend(found.first().map(|_| format!("DROP PUBLICATION \"{publication}\";")));
-        findings.script.push(format!("CREATE PUBLICATION \"{publication}\" FOR TABLE {tables};"));
+    if is_ours != "t" && others != "{}" && findings.script.iter().any(|line| !line.starts_with("--")) {
+        findings.script.retain(|line| line.starts_with("--"));
+        findings.add_sql_comment(&format!(
+            "The publication has {others} for another reader. Drop it, or change `publication`."
+        ));
     }
     Ok(findings)
+}
+
+/// The script for the event trigger, if the database lacks it.
+pub(crate) async fn missing_guard(primary: &mut Connection, config: &PostgresConfig) -> Result<Option<String>> {
+    let exists = format!("'{}_guard' IN (SELECT evtname FROM pg_event_trigger)", config.publication);
+    Ok((!primary.query_bool(&exists).await?)
+        .then(|| include_str!("guard.sql").trim_end().replace("$publication", &config.publication)))
 }
 
 async fn check_table(
@@ -111,52 +117,79 @@ async fn check_table(
     table: &TableConfig,
     publication: &str,
     findings: &mut Findings,
-) -> Result<()> {
-    let literal = escape_literal(name);
+) -> Result<Shape> {
+    let (literal, mut shape) = (escape_literal(name), Shape::default());
+    // A table's entry in pg_type gets a new version when the table is renamed.
+    let sql = format!(
+        "SELECT c.oid::regclass, c.oid, t.xmin, relkind = 'p', c.oid IN (SELECT indrelid FROM pg_index WHERE indisprimary)
+         FROM pg_class c JOIN pg_type t ON t.oid = reltype WHERE c.oid = to_regclass({literal})"
+    );
+    let Some([quoted, oid, version, is_partitioned, has_key]) = primary.query(&sql).await?.pop() else {
+        let sql = format!(
+            "SELECT  || oid::regclass ||  FROM pg_class
+             WHERE relkind IN ('r', 'p') AND lower(relname) = lower(btrim(split_part({literal}, '.', -1), '\"'))"
+        );
+        let similar = primary.query::<1>(&sql).await?.into_flattened().join(" or ");
+        let remedy =
+            if similar.is_empty() { "Correct the name".to_owned() } else { format!("Write {similar} = {{ … }}") };
+        findings.add_sql_comment(&format!("There is no table {name}. {remedy}."));
+        return Ok(shape);
+    };
+    shape.head = format!("{oid} {version}");
     let sql = format!(
         "SELECT attname FROM pg_attribute
-         WHERE attrelid = to_regclass({literal}) AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum"
+         WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum"
     );
-    let logged = primary.query::<1>(&sql).await?.into_flattened();
-    let columns = || table.keys.iter().flat_map(Template::columns);
-    if logged.is_empty() {
-        findings.add_unfixable_problem(format!("There is no table {name}. Correct the name, or add its schema."));
-        return Ok(());
-    }
-    if let Some(column) = columns().find(|column| !logged.iter().any(|name| name == column)) {
-        findings.add_unfixable_problem(format!(
+    let (logged, comments_before) = (primary.query::<1>(&sql).await?.into_flattened(), findings.script.len());
+    let columns = BTreeSet::from_iter(table.keys.iter().flat_map(Template::columns));
+    if let Some(column) = columns.iter().find(|column| !logged.iter().any(|name| name == *column)) {
+        findings.add_sql_comment(&format!(
             "The log has no column {name}.{column}. Its `keys` can use: {}.",
             logged.join(", ")
         ));
-        return Ok(());
     }
-    let sql = format!(
-        "SELECT oid::regclass, oid, relkind = 'p' AND oid NOT IN (SELECT indrelid FROM pg_index WHERE indisprimary)
-         FROM pg_class WHERE oid = to_regclass({literal})"
-    );
-    let [quoted, oid, lacks_key] = primary.query_row(&sql).await?;
-    findings.tables.push([quoted, oid]);
-    if lacks_key == "t" {
-        findings.add_unfixable_problem(format!(
+    if is_partitioned == "t" && has_key != "t" {
+        findings.add_sql_comment(&format!(
             "Give {name} a primary key. Once published, its new partitions would refuse UPDATE."
         ));
     }
+    let list = |escape: fn(&str) -> String| Vec::from_iter(columns.iter().copied().map(escape)).join(", ");
     let sql = include_str!("tables.sql")
         .replace("$publication", &escape_literal(publication))
-        .replace("$table", &literal)
-        .replace("$columns", &format!("ARRAY[{}]::name[]", Vec::from_iter(columns().map(escape_literal)).join(",")));
-    for [part, is_logged, has_identity, is_published] in primary.query(&sql).await? {
+        .replace("$table", &oid)
+        .replace("$columns", &format!("ARRAY[{}]::name[]", list(escape_literal)));
+    let (mut steps, mut unpublished) = (String::new(), BTreeSet::new());
+    for [part, oid, is_logged, has_identity, full_would_harm, is_partial, began_empty, links, file, columns] in
+        primary.query(&sql).await?
+    {
         if is_logged != "t" {
-            findings.add_unfixable_problem(format!("{part} writes no log. Name only ordinary, logged tables."));
-            continue;
+            findings.add_sql_comment(&format!("{part} writes no log. Name only ordinary, logged tables."));
+        } else if has_identity != "t" && full_would_harm == "t" {
+            findings.add_sql_comment(&format!(
+                "The log lacks old values of {part}. With REPLICA IDENTITY FULL its UPDATEs would fail, because of a virtual column or \
+                 another publication. Give it a unique index on its primary key and ({}), and set REPLICA IDENTITY USING INDEX.",
+                list(escape_identifier)
+            ));
+        } else if has_identity != "t" {
+            steps += &format!("ALTER TABLE {part} REPLICA IDENTITY FULL; ");
         }
-        if has_identity != "t" {
-            findings.add_sql_comment(&format!("The log lacks old values that the keys of {part} need."));
-            // Set a lock timeout: while the ALTER waits for its lock, it blocks all queries of the table.
-            findings.script.push(format!("SET lock_timeout = '1s'; ALTER TABLE {part} REPLICA IDENTITY FULL;"));
+        if is_partial == "t" {
+            steps += &format!("ALTER PUBLICATION \"{publication}\" DROP TABLE ONLY {part}; ");
         }
-        findings.has_gap |= is_published != "t";
-        findings.parts.push(part);
+        if is_partial == "t" || !links.contains(':') {
+            unpublished.insert(if is_partitioned == "t" { quoted.clone() } else { part });
+        }
+        shape.parts.insert(oid, Part { began_empty: began_empty == "t", links, file, columns });
     }
-    Ok(())
+    steps.extend(
+        unpublished.iter().map(|table| format!("ALTER PUBLICATION \"{publication}\" ADD TABLE ONLY {table}; ")),
+    );
+    if !steps.is_empty() && findings.script.len() == comments_before {
+        let lack = if unpublished.is_empty() { "old values" } else { "the changes" };
+        findings.add_sql_comment(&format!("The log lacks {lack} of {quoted}."));
+        // One transaction, because UPDATE fails on a published table without a replica identity. It has a timeout,
+        // because an ALTER blocks all queries of the table while it waits for its lock.
+        findings.script.push(format!("BEGIN; SET LOCAL lock_timeout = '1s'; {steps}COMMIT;"));
+    }
+    Ok(shape)
 }

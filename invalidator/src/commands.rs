@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    collections::BTreeSet,
     convert::Infallible,
     io::{self, Write},
     time::Duration,
@@ -10,12 +11,19 @@ use std::{
 use tokio::time::sleep;
 
 use crate::{
-    Error, Result, cache::Cache, changes::ChangeStream, check, config::Config, connection::Connection, metrics, passes,
-    slot, visibility::Standby,
+    Error, Result,
+    cache::Cache,
+    changes::ChangeStream,
+    check,
+    config::Config,
+    connection::Connection,
+    metrics::{self, Problems},
+    passes,
+    servers::Servers,
+    slot, tables,
 };
 
 const TICK: Duration = Duration::from_secs(1);
-const TICKS_PER_TABLE_CHECK: usize = 5;
 /// The SQLSTATEs after which the stream is stuck for good: the publication did not exist at that WAL position, or a row
 /// has a byte that is invalid or cannot be converted to UTF-8.
 const STUCK_STREAM_SQLSTATES: [&str; 3] = ["42704", "22021", "22P05"];
@@ -24,47 +32,61 @@ fn print(line: &str) -> Result<()> {
     writeln!(io::stdout(), "{line}").map_err(|error| Error::System("print", error))
 }
 
-async fn open_primary(config: &Config) -> Result<Connection> {
-    Connection::open(&config.postgres, &config.postgres.host).await
-}
-
 pub(crate) async fn check(config: &Config) -> Result<()> {
-    if let Err(Error::NotReady(script)) = check::all(&mut open_primary(config).await?, config).await?.into_result() {
-        print(&script.join("\n"))?;
+    let servers = Servers::find(&config.postgres).await?;
+    let primary = &mut servers.open_primary().await?;
+    let mut script = [servers.problems(), check::server_settings(primary, &config.postgres).await?.script].concat();
+    script.iter().try_for_each(|line| print(line))?;
+    let is_server_ready = script.is_empty();
+    script = check::all(primary, config).await?.script;
+    script.iter().chain(&check::missing_guard(primary, &config.postgres).await?).try_for_each(|line| print(line))?;
+    if !is_server_ready || !script.is_empty() {
         return Err(Error::NotReady(vec!["-- Review the lines above, and run them in psql.".to_owned()]));
     }
-    Connection::open_for_replication(&config.postgres).await?;
-    for mut standby in Standby::all_configured(&config.postgres) {
-        standby.poll_replay_position(&config.postgres).await?;
+    servers.open_for_replication().await?;
+    let (cache, mut doubts) = (Cache::connect(config).await?, BTreeSet::new());
+    for (_, template) in config.templates() {
+        let unchecked =
+            |_| vec!["The cache's keys and rules were not checked. That needs +scan +shield|get.".to_owned()];
+        doubts.extend(cache.doubts_about(template).await.unwrap_or_else(unchecked));
     }
-    Cache::connect(config).await?;
-    print("-- The database and the cache are ready.")
+    doubts.iter().try_for_each(|doubt| print(&format!("-- {doubt}")))?;
+    print(if doubts.is_empty() {
+        "-- The database and the cache are ready."
+    } else {
+        "-- The invalidator can run, but see above."
+    })
 }
 
 pub(crate) async fn drop_slot(config: &Config) -> Result<()> {
-    let mut primary = open_primary(config).await?;
+    let mut primary = Servers::find(&config.postgres).await?.open_primary().await?;
     if !slot::try_lock(&mut primary, &config.postgres).await? {
         return Err(Error::SlotInUse);
     }
     match &slot::remove(&mut primary, &config.postgres).await?[..] {
-        [] => print("There is no slot."),
-        names => print(&format!("Dropped {}.", names.join(", "))),
+        [] => print("There is no slot.")?,
+        names => print(&format!("Dropped {}.", names.join(", ")))?,
     }
+    let removed = async { Cache::connect(config).await?.remove_report().await }.await;
+    removed.unwrap_or_else(|error| tracing::warn!("`rondache doctor` may miss the invalidator for a day: {error}"));
+    Ok(())
 }
 
 pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
-    let mut primary = open_primary(config).await?;
+    let servers = Servers::find(&config.postgres).await?;
+    let mut primary = servers.open_primary().await?;
+    check::server_settings(&mut primary, &config.postgres).await?.into_result()?;
     check::all(&mut primary, config).await?.into_result()?;
-    let mut stream = Connection::open_for_replication(&config.postgres).await?;
+    let mut stream = servers.open_for_replication().await?;
     let create = "pg_create_logical_replication_slot('rondache_dry_run_' || pg_backend_pid(), 'pgoutput', true)";
     let [slot] = stream.query_row(&format!("SELECT slot_name FROM {create}")).await?;
     let (reader, writer) = stream.start_replication(&slot, &config.postgres.publication).await?;
-    let (mut changes, done, mut has_gap) = (ChangeStream::new(config, reader).await?, Cell::new(0), false);
+    let (mut changes, done) = (ChangeStream::new(config, &servers, reader).await?, Cell::new(0));
     tracing::info!(slot, "reading the log");
     let printing = async {
         loop {
             let batch = changes.next().await?;
-            batch.keys().try_for_each(|key| print(&format!("DEL {key:?}")))?;
+            batch.keys().try_for_each(|(key, _)| print(&format!("DEL {key:?}")))?;
             batch.prefixes.iter().try_for_each(|prefix| print(&format!("INVALIDATE {prefix:?}")))?;
             done.set(done.get().max(batch.end));
         }
@@ -72,25 +94,39 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     tokio::select! {
         error = printing => error,
         error = passes::confirm_position_periodically(writer, &done) => error,
-        error = repeat_database_checks(&mut primary, config, &mut has_gap) => error,
+        error = watch_primary(&mut primary, config) => error,
     }
+}
+
+/// What an instance remembers when it begins anew.
+#[derive(Default)]
+struct Instance<'a> {
+    /// Kept, because it knows all nodes, and the file may name only one that has died.
+    cache: Option<Cache<'a>>,
+    has_started: bool,
+    is_slot_broken: bool,
+    /// The servers that deletions have not waited for.
+    left_out: Vec<&'a str>,
 }
 
 /// Runs the invalidator. A permanent error ends the program only during startup. After that every error is retried, so
 /// that the metrics keep reporting the replication slot.
 pub(crate) async fn run(config: &Config) -> Result<Infallible> {
-    for mut standby in Standby::all_configured(&config.postgres) {
-        standby
-            .poll_replay_position(&config.postgres)
-            .await
-            .or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
-    }
-    let (mut has_started, mut is_slot_broken) = (false, false);
+    let (mut instance, problems) = (Instance::default(), Problems::default());
     loop {
-        let Err(error) = stream_until_error(config, &mut has_started, &mut is_slot_broken).await;
-        if !has_started && !error.is_transient() {
+        let Err(error) = async {
+            let servers = Servers::find(&config.postgres).await?;
+            tokio::select! {
+                error = servers.watch(&problems) => error,
+                error = instance.stream_until_error(config, &servers, &problems) => error,
+            }
+        }
+        .await;
+        if !instance.has_started && !error.is_transient() {
             return Err(error);
         }
+        instance.is_slot_broken |=
+            matches!(&error, Error::Postgres { code, .. } if STUCK_STREAM_SQLSTATES.contains(&code.as_str()));
         metrics::ACTIVE.set(0);
         metrics::ERRORS.add(1);
         tracing::error!("{error}");
@@ -98,65 +134,75 @@ pub(crate) async fn run(config: &Config) -> Result<Infallible> {
     }
 }
 
-/// Streams changes until an error occurs. Returning closes all connections, so PostgreSQL never waits for an instance
-/// that cannot confirm positions.
-async fn stream_until_error(config: &Config, has_started: &mut bool, is_slot_broken: &mut bool) -> Result<Infallible> {
-    let postgres = &config.postgres;
-    let mut primary = open_primary(config).await?;
-    slot::update_metrics(&mut primary, postgres).await?;
-    if !slot::try_lock(&mut primary, postgres).await? {
-        check::all(&mut primary, config).await?.into_result()?;
-        Cache::connect(config).await?;
-        tracing::info!("another instance is active: standing by");
-        (*has_started, *is_slot_broken) = (true, false);
-        while !slot::try_lock(&mut primary, postgres).await? {
-            sleep(TICK).await;
-            slot::update_metrics(&mut primary, postgres).await?;
+impl<'a> Instance<'a> {
+    /// Streams changes until an error occurs. Returning closes all connections, so PostgreSQL never waits for an
+    /// instance that cannot confirm positions.
+    async fn stream_until_error(
+        &mut self,
+        config: &'a Config,
+        servers: &Servers<'a>,
+        problems: &Problems,
+    ) -> Result<Infallible> {
+        let (postgres, primary) = (&config.postgres, &mut servers.open_primary().await?);
+        let before = std::mem::replace(&mut self.left_out, servers.left_out().collect());
+        self.is_slot_broken |= before.iter().any(|host| !self.left_out.contains(host));
+        slot::update_metrics(primary, postgres).await?;
+        check::server_settings(primary, postgres).await?.into_result()?;
+        if !self.has_started && !slot::exists(primary, postgres).await? {
+            // Later, one table's problem must not stop the others.
+            check::all(primary, config).await?.into_result()?;
         }
-    }
-    let findings = check::all(&mut primary, config).await?;
-    *is_slot_broken |= findings.has_gap;
-    if *is_slot_broken {
-        slot::remove(&mut primary, postgres).await?;
-        *is_slot_broken = false;
-    }
-    findings.into_result()?;
-    let cache = Cache::connect(config).await?;
-    let slot = slot::ensure(&mut primary, config, &cache).await?;
-    let stream =
-        Connection::open_for_replication(postgres).await?.start_replication(&slot, &postgres.publication).await?;
-    tracing::info!(slot, "reading the log");
-    metrics::ACTIVE.set(1);
-    *has_started = true;
-    tokio::select! {
-        Err(error) = passes::run(config, &cache, stream) => {
-            *is_slot_broken |= matches!(&error, Error::Postgres { code, .. } if STUCK_STREAM_SQLSTATES.contains(&code.as_str()));
-            Err(error)
+        let cache = &*match &mut self.cache {
+            Some(cache) => cache,
+            none => none.insert(Cache::connect(config).await?),
+        };
+        if !slot::try_lock(primary, postgres).await? {
+            tracing::info!("another instance is active: standing by");
+            (self.has_started, self.is_slot_broken) = (true, false);
+            problems.replace("tables", Vec::new());
+            while !slot::try_lock(primary, postgres).await? {
+                sleep(TICK).await;
+                slot::update_metrics(primary, postgres).await?;
+            }
         }
-        error = repeat_database_checks(&mut primary, config, is_slot_broken) => error,
+        let findings = check::all(primary, config).await?;
+        if self.is_slot_broken || !findings.has_publication {
+            slot::remove(primary, postgres).await?;
+            self.is_slot_broken = false;
+        }
+        if !findings.has_publication {
+            return Err(Error::NotReady(findings.script));
+        }
+        cache.forget_other_shapes().await?;
+        let slot = slot::ensure(primary, config, servers, cache).await?;
+        let stream = servers.open_for_replication().await?.start_replication(&slot, &postgres.publication).await?;
+        tracing::info!(slot, server = servers.primary, "reading the log");
+        problems.replace("tables", findings.script);
+        metrics::ACTIVE.set(1);
+        self.has_started = true;
+        let reports = async {
+            loop {
+                cache.report(problems.report(config)).await?;
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            error = passes::run(config, servers, cache, stream) => error,
+            error = tables::watch(config, servers, cache, &findings.shapes, problems) => error,
+            error = watch_primary(primary, config) => error,
+            error = reports => error,
+        }
     }
 }
 
-/// Repeats the database checks until one fails. This also detects a PostgreSQL shutdown, which closes ordinary
+/// Checks the server's settings until that fails. This also detects a PostgreSQL shutdown, which closes ordinary
 /// connections first and then waits for replication streams to end.
-async fn repeat_database_checks(primary: &mut Connection, config: &Config, has_gap: &mut bool) -> Result<Infallible> {
+async fn watch_primary(primary: &mut Connection, config: &Config) -> Result<Infallible> {
     // The timeout releases the advisory lock of a frozen instance, so that another instance can take over.
     primary.query::<0>("SET idle_session_timeout = '20s'").await?;
-    let tables = check::all(primary, config).await?.tables;
     loop {
-        for _ in 0..TICKS_PER_TABLE_CHECK {
-            check::server_settings(primary, &config.postgres).await?.into_result()?;
-            slot::update_metrics(primary, &config.postgres).await?;
-            sleep(TICK).await;
-        }
-        let findings = check::all(primary, config).await?;
-        let is_replaced = findings.tables.len() == tables.len() && findings.tables != tables;
-        *has_gap |= findings.has_gap || is_replaced;
-        findings.into_result()?;
-        if is_replaced {
-            return Err(Error::NotReady(vec![
-                "-- A table was replaced, so all prefixes will be invalidated.".to_owned(),
-            ]));
-        }
+        check::server_settings(primary, &config.postgres).await?.into_result()?;
+        slot::update_metrics(primary, &config.postgres).await?;
+        sleep(TICK).await;
     }
 }

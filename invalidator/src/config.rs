@@ -5,15 +5,9 @@ use std::{
     fs,
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use serde::Deserialize;
-use tokio_rustls::rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject},
-};
 
 use crate::{Error, Result, template::Template};
 
@@ -30,7 +24,11 @@ pub(crate) struct Config {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(crate) struct PostgresConfig {
-    pub(crate) host: String,
+    /// The primary and its standbys, in any order.
+    #[serde(default)]
+    pub(crate) hosts: Vec<String>,
+    /// `host` and `standbys` are added to `hosts`.
+    host: Option<String>,
     pub(crate) user: String,
     pub(crate) database: String,
     pub(crate) ca_file: Option<PathBuf>,
@@ -38,8 +36,8 @@ pub(crate) struct PostgresConfig {
     #[serde(default = "default_publication")]
     pub(crate) publication: String,
     #[serde(default)]
-    pub(crate) standbys: Vec<String>,
-    /// The wait before keys are deleted a second time, to cover the lag of standbys that are not in `standbys`.
+    standbys: Vec<String>,
+    /// The wait before keys are deleted a second time, to cover the lag of standbys that are not in `hosts`.
     #[serde(default)]
     pub(crate) delay_ms: u32,
     #[serde(default)]
@@ -83,25 +81,35 @@ pub(crate) struct TableConfig {
     pub(crate) prefixes: Vec<String>,
 }
 
-fn file_error(path: &Path, problem: impl ToString) -> Error {
+pub(crate) fn file_error(path: &Path, problem: impl ToString) -> Error {
     Error::File { path: path.to_owned(), problem: problem.to_string() }
 }
 
 impl Config {
     pub(crate) fn read(path: &Path) -> Result<Self> {
         let text = fs::read_to_string(path).map_err(|error| file_error(path, error))?;
-        let config: Self = toml::from_str(&text).map_err(|error| {
+        let mut config: Self = toml::from_str(&text).map_err(|error| {
             // Report only the line number and the message. The full TOML error quotes the line, which may hold a
             // password.
             let line =
                 text.bytes().take(error.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count();
-            file_error(path, format_args!("line {}: {}", line + 1, error.message()))
+            let is_dotted = error.message().ends_with("expected `keys` or `prefixes`");
+            let hint =
+                if is_dotted { ". Put a table with its schema into quotes: \"public.users\" = { … }" } else { "" };
+            file_error(path, format_args!("line {}: {}{hint}", line + 1, error.message()))
         })?;
+        let PostgresConfig { hosts, host, standbys, .. } = &mut config.postgres;
+        hosts.extend(host.take().into_iter().chain(standbys.drain(..)));
         config.validation_error().map_or(Ok(config), |mistake| Err(file_error(path, mistake)))
     }
 
     pub(crate) fn prefixes(&self) -> impl Iterator<Item = &str> {
         self.tables.values().flat_map(|table| &table.prefixes).map(String::as_str)
+    }
+
+    /// Each template, with the name of its table.
+    pub(crate) fn templates(&self) -> impl Iterator<Item = (&str, &Template)> {
+        self.tables.iter().flat_map(|(name, table)| table.keys.iter().map(move |template| (name.as_str(), template)))
     }
 
     fn validation_error(&self) -> Option<String> {
@@ -111,8 +119,8 @@ impl Config {
         {
             return Some("`publication` must have 1 to 40 of a-z, 0-9 and _".to_owned());
         }
-        if self.postgres.standbys.iter().chain([&self.postgres.host]).any(|host| host.contains(['/', '@', '='])) {
-            return Some("write `host` and `standbys` as host:port, and put the password into PGPASSWORD".to_owned());
+        if self.postgres.hosts.is_empty() || self.postgres.hosts.iter().any(|host| host.contains(['/', '@', '='])) {
+            return Some("write `hosts` as [\"host:port\"], and put the password into PGPASSWORD".to_owned());
         }
         if self.cache.nodes.iter().any(|node| node.contains('/')) {
             return Some("write `nodes` as host:port, and use `user`, `db` and `ca-file`".to_owned());
@@ -132,17 +140,4 @@ impl Config {
             ))
         })
     }
-}
-
-/// Returns settings of TLS that trust only the authorities in this file.
-pub(crate) fn tls_config_from_ca_file(path: &Path) -> Result<Arc<ClientConfig>> {
-    let mut roots = RootCertStore::empty();
-    let pem = fs::read(path).map_err(|error| file_error(path, error))?;
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
-    if roots.is_empty() {
-        return Err(file_error(path, "`ca-file` must hold certificates as PEM"));
-    }
-    let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|error| file_error(path, error))?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth().into())
 }

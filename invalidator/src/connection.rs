@@ -21,10 +21,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
-use crate::{
-    Error, Result,
-    config::{PostgresConfig, tls_config_from_ca_file},
-};
+use crate::{Error, Result, config::PostgresConfig, tls};
 
 /// A position in PostgreSQL's write-ahead log (WAL), in bytes.
 pub(crate) type Lsn = u64;
@@ -35,10 +32,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// first.
 const READ_TIMEOUT: Duration = Duration::from_secs(70);
 const READ_RESERVE_BYTES: usize = 64 << 10;
-const SESSION_SETTINGS: [(&str, &str); 13] = [
+const SESSION_SETTINGS: [(&str, &str); 14] = [
     ("application_name", APPLICATION_NAME),
     ("statement_timeout", "60s"),
     ("idle_session_timeout", "0"),
+    // The planner overrates recursive queries of the catalog, and would compile them each time.
+    ("jit", "off"),
     // Fix the text format of column values, so that keys do not depend on the server's defaults.
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO"),
@@ -78,8 +77,8 @@ impl Connection {
         Self::connect(config, host).await?.log_in(config, "false").await
     }
 
-    pub(crate) async fn open_for_replication(config: &PostgresConfig) -> Result<Self> {
-        Self::connect(config, &config.host).await?.log_in(config, "database").await
+    pub(crate) async fn open_for_replication(config: &PostgresConfig, host: &str) -> Result<Self> {
+        Self::connect(config, host).await?.log_in(config, "database").await
     }
 
     fn from_socket(socket: impl AsyncRead + AsyncWrite + 'static) -> Self {
@@ -103,7 +102,7 @@ impl Connection {
                 return Err(Error::Login("it has no TLS. Set `ssl = on` there, or remove `ca-file`"));
             }
             let name = ServerName::try_from(name.to_owned()).map_err(|error| Error::Tls(error.to_string()))?;
-            match TlsConnector::from(tls_config_from_ca_file(ca_file)?).connect(name, socket).await {
+            match TlsConnector::from(tls::config_from_ca_file(ca_file)?).connect(name, socket).await {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Error::Tls(error.to_string())),
                 socket => Ok(Self::from_socket(socket?)),
             }

@@ -20,18 +20,24 @@ pub(crate) enum Error {
     Connection(#[from] io::Error),
     #[error("cannot log in to PostgreSQL: {0}")]
     Login(&'static str),
-    #[error("TLS to PostgreSQL has failed: {0}. Its certificate must name `host`, and be signed by `ca-file`")]
+    #[error(
+        "TLS to PostgreSQL has failed: {0}. Its certificate must be signed by `ca-file`, and name the host: sign it with \
+         `openssl x509 -req … -extfile <(echo subjectAltName=DNS:HOST)`"
+    )]
     Tls(String),
     #[error("PostgreSQL: {message} ({code}){}", hint_for_sqlstate(code))]
     Postgres { code: String, message: String },
     #[error("PostgreSQL has sent an unexpected {0}")]
     Protocol(&'static str),
-    #[error("{0} is not a physical standby: remove it from `standbys`")]
-    NotStandby(String),
+    #[error("none of `hosts` that can be reached is a primary")]
+    NoPrimary,
+    #[error("{0} has changed: beginning anew")]
+    Changed(String),
     #[error("an instance uses the replication slot: stop all instances first")]
     SlotInUse,
     #[error(
-        "the cache: {0}. If that lasts, check `[cache]` and REDISCLI_AUTH. The user needs +release +del +invalidate +config|get"
+        "the cache: {0}. If that lasts, check `[cache]` and REDISCLI_AUTH. The user needs \
+         +release +del +invalidate +config|get +@hash, and ~rondache:invalidator* beside your prefixes"
     )]
     Cache(#[from] ClientError),
     #[error("the cache's replicas do not acknowledge deletions in time: see `rondache doctor`")]
@@ -57,6 +63,7 @@ impl Error {
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable(..) | Self::Connection(_) | Self::SlotInUse | Self::SlowReplicas => true,
+            Self::NoPrimary | Self::Changed(_) => true,
             // A lost connection, too many connections, an object in use, a shutdown.
             Self::Postgres { code, .. } => ["08", "53300", "55", "57"].iter().any(|class| code.starts_with(class)),
             // Search the text: the client reports a refused login only in the error's message.

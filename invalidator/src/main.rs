@@ -5,9 +5,9 @@
 //!   messages      rows        keys       └─ visibility
 //! ```
 //!
-//! [`check`] decides whether the database is set up correctly, and [`slot`] covers gaps in the stream. After any error
-//! [`commands`] begins anew at the confirmed position, because a repeated deletion is harmless. All of it runs in one
-//! thread.
+//! [`check`] decides whether the database is set up correctly, and [`servers`] finds the primary. [`slot`] covers gaps in
+//! the stream, and [`tables`] the migrations that leave no rows in it. After any error [`commands`] begins anew at the
+//! confirmed position, because a repeated deletion is harmless. All of it runs in one thread.
 
 mod cache;
 mod changes;
@@ -19,8 +19,11 @@ mod error;
 mod metrics;
 mod passes;
 mod pgoutput;
+mod servers;
 mod slot;
+mod tables;
 mod template;
+mod tls;
 mod visibility;
 
 use std::{io, net::SocketAddr, path::PathBuf, process::ExitCode};
@@ -61,16 +64,16 @@ enum Command {
 }
 
 async fn execute(options: Options) -> Result<()> {
-    let config = Config::read(&options.config)?;
+    let config: &'static Config = Box::leak(Box::new(Config::read(&options.config)?));
     match options.command {
-        Command::Check => commands::check(&config).await,
-        Command::DropSlot => commands::drop_slot(&config).await,
-        Command::DryRun => run_until_signal(commands::dry_run(&config)).await,
+        Command::Check => commands::check(config).await,
+        Command::DropSlot => commands::drop_slot(config).await,
+        Command::DryRun => run_until_signal(commands::dry_run(config)).await,
         Command::Run { metrics } => {
             if let Some(address) = metrics {
-                metrics::serve(address).await.map_err(|error| Error::System("listen at --metrics", error))?;
+                metrics::serve(address, config).await.map_err(|error| Error::System("listen at --metrics", error))?;
             }
-            run_until_signal(commands::run(&config)).await
+            run_until_signal(commands::run(config)).await
         }
     }
 }

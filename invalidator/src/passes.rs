@@ -10,7 +10,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     convert::Infallible,
     time::Duration,
 };
@@ -26,6 +26,7 @@ use crate::{
     changes::{Batch, ChangeStream},
     config::Config,
     connection::{Lsn, Reader, Writer},
+    servers::Servers,
     visibility::{CommitVisibility, POLL_INTERVAL},
 };
 
@@ -73,15 +74,31 @@ impl<'a> DelayQueue<'a> {
     }
 }
 
-pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (Reader, Writer)) -> Result<Infallible> {
-    let mut changes = ChangeStream::new(config, reader).await?;
-    let mut visibility = CommitVisibility::new(&config.postgres).await?;
+pub(crate) async fn run(
+    config: &Config,
+    servers: &Servers<'_>,
+    cache: &Cache<'_>,
+    (reader, writer): (Reader, Writer),
+) -> Result<Infallible> {
+    let mut changes = ChangeStream::new(config, servers, reader).await?;
+    let mut visibility = CommitVisibility::new(servers).await?;
     let room = Semaphore::new(QUEUED_BYTES_MAX);
     let (deleted_once, deleted_twice, done) = (DelayQueue::default(), DelayQueue::default(), Cell::new(0));
+    // A prefix takes a visit of all keys, so the passes leave it to `prefixes`, and go on with the other tables.
+    let (due_prefixes, confirmed) = (RefCell::new(BTreeSet::new()), Cell::new(0));
+    let prefixes = async {
+        loop {
+            let (position, began) = (done.get(), Instant::now());
+            cache.invalidate(due_prefixes.take()).await?;
+            confirmed.set(position);
+            sleep(CONFIRM_INTERVAL.max(began.elapsed())).await;
+        }
+    };
     let first_pass = async {
         loop {
             let batch = changes.next().await?;
             let due = Instant::now() + Duration::from_millis(config.postgres.delay_ms.into());
+            due_prefixes.borrow_mut().extend(batch.prefixes.iter().copied());
             cache.delete([&batch].into_iter()).await?;
             // Count the entry four times: there are two queues, and each may have allocated twice the capacity that it
             // uses.
@@ -95,6 +112,7 @@ pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (R
             let first = deleted_once.pop_when_due().await;
             visibility.wait_until_visible(&first.batch.commits).await?;
             let group = deleted_once.take_due_group(first, |batch| visibility.are_visible(&batch.commits));
+            due_prefixes.borrow_mut().extend(group.iter().flat_map(|entry| &entry.batch.prefixes).copied());
             cache.delete(group.iter().map(|entry| &entry.batch)).await?;
             let due = Instant::now() + THIRD_PASS_DELAY;
             group.into_iter().for_each(|entry| deleted_twice.push(QueuedBatch { due, ..entry }));
@@ -103,6 +121,7 @@ pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (R
     let third_pass = async {
         loop {
             let group = deleted_twice.take_due_group(deleted_twice.pop_when_due().await, |_| true);
+            due_prefixes.borrow_mut().extend(group.iter().flat_map(|entry| &entry.batch.prefixes).copied());
             cache.delete(group.iter().map(|entry| &entry.batch)).await?;
             done.set(group.iter().map(|entry| entry.batch.end).fold(done.get(), Lsn::max));
         }
@@ -111,7 +130,8 @@ pub(crate) async fn run(config: &Config, cache: &Cache<'_>, (reader, writer): (R
         error = first_pass => error,
         error = second_pass => error,
         error = third_pass => error,
-        error = confirm_position_periodically(writer, &done) => error,
+        error = prefixes => error,
+        error = confirm_position_periodically(writer, &confirmed) => error,
     }
 }
 

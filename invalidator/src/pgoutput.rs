@@ -28,6 +28,8 @@ pub(crate) enum Event<'a> {
     Rows {
         oid: u32,
         rows: Vec<Tuple<'a>>,
+        /// An UPDATE has no old row if it has left the replica identity as it was.
+        is_update: bool,
     },
     Truncate {
         oids: Vec<u32>,
@@ -65,10 +67,10 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
             }
             Event::Relation { oid, name, identity }
         }
-        b'I' | b'U' | b'D' => {
+        kind @ (b'I' | b'U' | b'D') => {
             let (oid, first) = (input.try_get_u32()?, read_tuple(input, &[])?);
             let second = input.has_remaining().then(|| read_tuple(input, &first)).transpose()?;
-            Event::Rows { oid, rows: [first].into_iter().chain(second).collect() }
+            Event::Rows { oid, rows: [first].into_iter().chain(second).collect(), is_update: kind == b'U' }
         }
         b'T' => {
             let (count, _options) = (input.try_get_u32()?, input.try_get_u8()?);

@@ -5,18 +5,15 @@
 //! missing. The slot's name ends with the timeline, so it is also missing after a promotion or a point-in-time
 //! recovery.
 
-use std::time::Duration;
-
-use tokio::time::sleep;
-
 use crate::{
     Error, Result,
     cache::Cache,
+    check,
     config::{Config, PostgresConfig},
     connection::{Connection, parse_number},
     metrics,
-    passes::THIRD_PASS_DELAY,
-    visibility::{CommitVisibility, Commits},
+    servers::Servers,
+    tables,
 };
 
 /// An SQL fragment for a FROM clause that selects this invalidator's replication slots of all timelines.
@@ -32,6 +29,11 @@ fn own_slots_sql(config: &PostgresConfig) -> String {
 pub(crate) async fn try_lock(primary: &mut Connection, config: &PostgresConfig) -> Result<bool> {
     let attempt = format!("pg_try_advisory_lock(hashtextextended('rondache-invalidator {}', 0))", config.publication);
     primary.query_bool(&attempt).await
+}
+
+/// Whether this invalidator has a slot, and so has worked before.
+pub(crate) async fn exists(primary: &mut Connection, config: &PostgresConfig) -> Result<bool> {
+    primary.query_bool(&format!("EXISTS (SELECT FROM {})", own_slots_sql(config))).await
 }
 
 /// Drops this invalidator's replication slots, and returns their names.
@@ -56,9 +58,14 @@ pub(crate) async fn update_metrics(primary: &mut Connection, config: &PostgresCo
 
 /// Returns the name of a usable replication slot, and creates the slot if necessary. The caller must hold the advisory
 /// lock.
-pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Cache<'_>) -> Result<String> {
+pub(crate) async fn ensure(
+    primary: &mut Connection,
+    config: &Config,
+    servers: &Servers<'_>,
+    cache: &Cache<'_>,
+) -> Result<String> {
     let postgres = &config.postgres;
-    let [_, timeline, _, _] = Connection::open_for_replication(postgres).await?.query_row("IDENTIFY_SYSTEM").await?;
+    let [_, timeline, _, _] = servers.open_for_replication().await?.query_row("IDENTIFY_SYSTEM").await?;
     let name = format!("{}_t{}", postgres.publication, parse_number::<u32>(&timeline)?);
     if primary
         .query_bool(&format!(
@@ -77,22 +84,10 @@ pub(crate) async fn ensure(primary: &mut Connection, config: &Config, cache: &Ca
     // Reserve a replication slot for the permanent copy made below. Otherwise, if no slot were free for that copy, each
     // attempt would first empty the cache and then fail.
     primary.query_row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
-    let create = format!("SELECT lsn - '0/0' FROM pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
-    let [start] = primary.query_row(&create).await?;
-    // Wait for all open transactions. One of them may have logged its commit before the slot's start without being
-    // visible yet. The stream would miss it, and clients could still cache the old rows.
-    let open = primary.query("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'").await?;
-    let xids = open.iter().map(|[xid]| parse_number(xid)).collect::<Result<_>>()?;
-
-    cache.invalidate(config.prefixes().collect()).await?;
-    CommitVisibility::new(postgres)
-        .await?
-        .wait_until_visible(&Commits { xids, replayed: parse_number(&start)? })
-        .await?;
-    for pause in [Duration::from_millis(postgres.delay_ms.into()), THIRD_PASS_DELAY] {
-        sleep(pause).await;
-        cache.invalidate(config.prefixes().collect()).await?;
-    }
+    let create = format!("SELECT pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
+    primary.query_row::<1>(&create).await?;
+    let shapes = check::all(primary, config).await?.shapes;
+    tables::invalidate(config, servers, cache, &shapes).await?;
     let sql = format!(
         "SELECT pg_drop_replication_slot('{name}_room');
          SELECT pg_copy_logical_replication_slot('{name}_new', '{name}', false);

@@ -11,6 +11,7 @@ use crate::{
     Error, Result,
     config::PostgresConfig,
     connection::{Connection, Lsn, parse_number},
+    servers::Servers,
 };
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -53,24 +54,20 @@ pub(crate) async fn wait_for_transactions_to_end(primary: &mut Connection, xids:
     }
 }
 
-pub(crate) struct Standby<'a> {
+struct Standby<'a> {
     host: &'a str,
     connection: Option<Connection>,
     replayed: Lsn,
 }
 
 impl<'a> Standby<'a> {
-    pub(crate) fn all_configured(config: &'a PostgresConfig) -> Vec<Self> {
-        config.standbys.iter().map(|host| Self { host, connection: None, replayed: 0 }).collect()
-    }
-
-    pub(crate) async fn poll_replay_position(&mut self, config: &PostgresConfig) -> Result<()> {
+    async fn poll_replay_position(&mut self, config: &PostgresConfig) -> Result<()> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => Connection::open(config, self.host).await?,
         };
         let mut rows = connection.query("SELECT pg_last_wal_replay_lsn() - '0/0' WHERE pg_is_in_recovery()").await?;
-        let [replayed] = rows.pop().ok_or_else(|| Error::NotStandby(self.host.to_owned()))?;
+        let [replayed] = rows.pop().ok_or_else(|| Error::Changed(format!("the role of {}", self.host)))?;
         (self.replayed, self.connection) = (parse_number(&replayed)?, Some(connection));
         Ok(())
     }
@@ -86,10 +83,20 @@ pub(crate) struct CommitVisibility<'a> {
 }
 
 impl<'a> CommitVisibility<'a> {
-    pub(crate) async fn new(config: &'a PostgresConfig) -> Result<Self> {
-        let mut primary = Connection::open(config, &config.host).await?;
+    pub(crate) async fn new(servers: &Servers<'a>) -> Result<Self> {
+        let mut primary = servers.open_primary().await?;
         let snapshot = wait_for_transactions_to_end(&mut primary, &[]).await?;
-        Ok(Self { config, primary, snapshot, standbys: Standby::all_configured(config) })
+        let standbys = servers.standbys().map(|host| Standby { host, connection: None, replayed: 0 }).collect();
+        Ok(Self { config: servers.config, primary, snapshot, standbys })
+    }
+
+    /// Waits until the transactions that are open now have ended, and all servers show them.
+    pub(crate) async fn wait_for_open_transactions(&mut self) -> Result<()> {
+        let open = self.primary.query("SELECT transactionid FROM pg_locks WHERE locktype = 'transactionid'").await?;
+        let xids: Vec<u32> = open.iter().map(|[xid]| parse_number(xid)).collect::<Result<_>>()?;
+        wait_for_transactions_to_end(&mut self.primary, &xids).await?;
+        let [written] = self.primary.query_row("SELECT pg_current_wal_flush_lsn() - '0/0'").await?;
+        self.wait_until_visible(&Commits { xids, replayed: parse_number(&written)? }).await
     }
 
     /// Whether all servers show these commits, judging by the state that `wait_until_visible` last read. Sends no

@@ -10,6 +10,8 @@ fn mistake_in_the_file_ends_the_start_and_names_its_remedy() {
         ("user:{id}", "{id}", "must begin with one of its `prefixes`"),
         ("\"user:\"", "\"\"", "neither empty nor a pattern"),
         ("\"user:{id}\"", "", "`keys` for each"),
+        ("users =", "public.users =", "into quotes"),
+        ("{id}", "{id|upper}", "{email|lower}"),
         ("database", "dbname", "`database`"),
         ("[cache]", "publication = \"a'b\"\n[cache]", "a-z, 0-9 and _"),
         (":6379", ":6379/8", "as host:port"),

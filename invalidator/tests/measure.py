@@ -15,7 +15,7 @@ def races(stack):
     for fault in all_races.faults:
         all_races.run(10_000, fault)
         time.sleep(3 * LEASE_S)
-        print(fault.__name__, {cache: all_races.wrong(cache) for cache in CACHES}, flush=True)
+        print(fault.__name__, {cache: all_races.wrong(cache) for cache in [*CACHES, "pages"]}, flush=True)
 
 
 def start(stack):

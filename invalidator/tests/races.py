@@ -1,6 +1,6 @@
 """Writers race with readers that load from a delayed standby. Each row changes once, so no later change mends it.
 
-Each row is cached in four ways at once. A quarter of the writers forget their DEL. A reader comes at a random moment
+Each row is cached in five ways at once. A quarter of the writers forget their DEL. A reader comes at a random moment
 around the commit, and one load in ten takes longer than the invalidator's three passes.
 """
 
@@ -10,6 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from stack import Postgres, psycopg, wait_for
+from tags import version
 
 CACHES = ["plain", "rule", "invalidator", "both"]
 # These rows share their statements and their timing.
@@ -21,23 +22,23 @@ def persist(server, statement):
     deadline = time.monotonic() + 60
     while True:
         try:
-            return server(statement)
-        except psycopg.OperationalError:
+            return server()(statement)
+        except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
             assert time.monotonic() < deadline, "PostgreSQL has not returned"
             time.sleep(0.2)
 
 
 class Races:
     def __init__(self, stack):
-        self.stack, self.rows = stack.begin(nodes=3), range(0)
+        self.stack, self.rows = stack.begin(nodes=3, recovery_min_apply_delay="300ms"), range(0)
         for cache in ("rule", "both"):
             assert stack.cache("SHIELD", "SET", f"{cache}:", "LEASE", f"{LEASE_S}s") == "OK"
-        stack.sql("CREATE TABLE items (id int PRIMARY KEY, value text)", "INSERT INTO items SELECT generate_series(0, 50000), 'old'")
+        stack.sql("CREATE TABLE items (id int PRIMARY KEY, value text)", "INSERT INTO items SELECT generate_series(0, 60000), 'old'")
         self.standby = Postgres(stack, stack.sql, recovery_min_apply_delay="300ms")
-        stack.configure({"items": ["invalidator:{id}", "both:{id}"]}, standbys=[self.standby.host])
+        stack.configure({"items": ["invalidator:{id}", "both:{id}", "tag:{id}"]}, hosts=[self.standby.host, stack.sql.host])
         stack.mend()
         self.invalidator = stack.start()
-        self.faults = [self.no_fault, self.invalidator_is_killed, self.postgres_restarts, self.slot_is_dropped, self.node_dies]
+        self.faults = [self.no_fault, self.invalidator_is_killed, self.postgres_restarts, self.slot_is_dropped, self.switchover, self.node_dies]
 
     def no_fault(self):
         pass
@@ -57,6 +58,14 @@ class Races:
 
         wait_for("the slot is dropped", is_dropped)
 
+    def switchover(self):
+        self.stack.sql.hand_over_to(self.standby)
+        self.stack.sql, self.standby = self.standby, self.stack.sql
+
+    def page(self, client, first):
+        """The key of a page over the rows of a group. It has no rule, and no writer deletes it."""
+        return f"page:{first}:{version(client, [first, first + GROUP - 1], 3600)}"
+
     def node_dies(self):
         self.stack.cluster.kill(self.stack.cluster.nodes[-1])
 
@@ -65,7 +74,7 @@ class Races:
         keys = [f"{cache}:{row}" for cache in CACHES for row in range(first, first + GROUP)]
 
         def write():
-            persist(self.stack.sql, f"UPDATE items SET value = 'new' WHERE id BETWEEN {first} AND {first + GROUP - 1}")
+            persist(lambda: self.stack.sql, f"UPDATE items SET value = 'new' WHERE id BETWEEN {first} AND {first + GROUP - 1}")
             if rng.random() > 0.25:
                 client("DEL", *keys)
 
@@ -76,10 +85,12 @@ class Races:
             time.sleep(rng.uniform(0, 0.6))
         began = time.monotonic()
         missed = [key for key, value in zip(keys, client.all(("GET", key) for key in keys)) if value is None]
-        value = persist(self.standby, f"SELECT value FROM items WHERE id = {first}")
+        page = self.page(client, first)
+        value = persist(lambda: self.standby, f"SELECT value FROM items WHERE id = {first}")
         if reader_is_first:
             write()
         time.sleep(1.6 if rng.random() < 0.1 else rng.uniform(0, 0.05))
+        client("SET", page, value, "EX", 3600)
         # No rule covers a load that outlasts its LEASE, as one may on a busy machine.
         if time.monotonic() - began < LEASE_S - 1:
             client.all(("SET", key, value, "EX", 3600) for key in missed)
@@ -99,5 +110,7 @@ class Races:
 
     def wrong(self, cache):
         # GET would hide a due value from its first reader.
-        values = self.stack.cache.all(("GETRANGE", f"{cache}:{row}", 0, -1) for row in self.rows)
+        pages = (self.page(self.stack.cache, first) for first in self.rows[::GROUP])
+        keys = pages if cache == "pages" else (f"{cache}:{row}" for row in self.rows)
+        values = self.stack.cache.all(("GETRANGE", key, 0, -1) for key in keys)
         return sum(value not in (b"", b"new") for value in values)

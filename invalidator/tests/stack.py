@@ -15,14 +15,14 @@ import urllib.request
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-sys.path.append(str(ROOT / "cluster-tests/bystanders"))
+sys.path += [str(ROOT / "cluster-tests/bystanders"), str(ROOT / "examples/django")]
 from nodes import TARGET, Cluster, wait_for
 
 PROGRAM = os.environ.get("TEST_INVALIDATOR_BINARY", TARGET / "debug/rondache-invalidator")
 try:
     import psycopg
 
-    BIN = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
+    BIN = Path(os.environ.get("TEST_POSTGRES_BIN") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent)
 except (ImportError, ValueError):
     assert os.environ.get("TEST_REQUIRE_CLIENTS") != "1", "required, and missing: PostgreSQL or psycopg"
     print("SKIPPED: not on this machine: PostgreSQL or psycopg", file=sys.stderr)
@@ -37,6 +37,12 @@ def free_port():
     while True:
         with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port := random.randrange(23000, 26000))):
             return port
+
+
+def toml(value):
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{name.replace('_', '-')} = {toml(inner)}" for name, inner in value.items()) + "}"
+    return "[" + ", ".join(map(toml, value)) + "]" if isinstance(value, list) else json.dumps(value)
 
 
 class Postgres:
@@ -66,7 +72,10 @@ class Postgres:
         stack.callback(self.control, "stop", "-mimmediate")
 
     def run(self, *words):
-        ended = subprocess.run(words, user=OWNER, cwd=self.folder, capture_output=True, text=True, timeout=120)
+        # The user needs this capability if the programs are in a folder that only root may enter.
+        caps = "+dac_read_search"
+        as_owner = ["setpriv", f"--reuid={OWNER}", f"--inh-caps={caps}", f"--ambient-caps={caps}", "--securebits=+no_setuid_fixup"]
+        ended = subprocess.run([*(as_owner if OWNER else []), *words], cwd=self.folder, capture_output=True, text=True, timeout=120)
         assert ended.returncode == 0, ended.stderr
 
     def control(self, *words):
@@ -80,6 +89,19 @@ class Postgres:
         with self.connect() as connection:
             last = [connection.execute(statement) for statement in statements][-1]
             return last.fetchone()[0] if last.description and last.rowcount else None
+
+    def psql(self, script):
+        """Goes on after errors, and returns them."""
+        command = [BIN / "psql", "-qX", "-h127.0.0.1", f"-p{self.port}", "-Upostgres"]
+        return subprocess.run(command, input=script, capture_output=True, text=True, timeout=60).stderr
+
+    def hand_over_to(self, standby):
+        """A switchover, after which this server is the standby."""
+        self.control("stop", "-mfast")
+        standby.control("promote")
+        (self.folder / "standby.signal").touch()
+        (self.folder / "postgresql.auto.conf").write_text(f"primary_conninfo = 'host=127.0.0.1 port={standby.port} user=postgres'")
+        self.control("start")
 
     def set(self, name, value):
         self(f"ALTER SYSTEM SET {name} = '{value}'", "SELECT pg_reload_conf()")
@@ -127,12 +149,12 @@ class Stack(contextlib.ExitStack):
 
     def configure(self, tables, cache=(), **settings):
         """Each table has a list of templates, whose prefixes end at their first colon."""
-        settings = dict(host=self.sql.host, user="invalidator", database="postgres") | settings
-        sections = {"postgres": settings, "cache": dict(nodes=[f"127.0.0.1:{node.port}" for node in self.cluster.nodes]) | dict(cache)}
-        for name, keys in tables.items():
-            sections[f"tables.{name}"] = dict(keys=keys, prefixes=[key.split(":")[0] + ":" for key in keys])
-        lines = lambda section: "".join(f"{name.replace('_', '-')} = {json.dumps(value)}\n" for name, value in section.items())
-        (self.folder / "invalidator.toml").write_text("".join(f"[{name}]\n{lines(section)}" for name, section in sections.items()))
+        settings = dict(hosts=[self.sql.host], user="invalidator", database="postgres") | settings
+        cache = dict(nodes=[f"127.0.0.1:{node.port}" for node in self.cluster.nodes]) | dict(cache)
+        prefix = lambda key: (key["key"] if isinstance(key, dict) else key).split(":")[0] + ":"
+        text = f"postgres = {toml(settings)}\ncache = {toml(cache)}\n[tables]\n"
+        text += "".join(f"{name} = {toml(dict(keys=keys, prefixes=list(map(prefix, keys))))}\n" for name, keys in tables.items())
+        (self.folder / "invalidator.toml").write_text(text)
 
     def options(self, **variables):
         return dict(cwd=self.folder, env=dict(PGPASSWORD="secret") | variables)
@@ -142,7 +164,7 @@ class Stack(contextlib.ExitStack):
 
     def mend(self):
         """Runs the statements that `check` prints."""
-        self.sql(*self.call("check").stdout.splitlines())
+        return self.sql.psql(self.call("check").stdout)
 
     def start(self, until="reading the log", **variables):
         return Invalidator(self, "run", "--metrics=127.0.0.1:0", **variables).says(until)

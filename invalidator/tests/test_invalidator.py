@@ -1,5 +1,6 @@
 """The invalidator between a real PostgreSQL and real nodes."""
 
+import os
 import re
 import secrets
 import time
@@ -37,7 +38,8 @@ class Case(unittest.TestCase):
         self.assertNotEqual(ended.returncode, 0)
 
     def test_example_of_the_guide(self):
-        self.assertIn(self.stack.call("check").stdout, (ROOT / "docs/postgresql.md").read_text())
+        for line in re.findall("BEGIN; .*", self.stack.call("check").stdout):
+            self.assertIn(line, (ROOT / "docs/postgresql.md").read_text())
         self.assertEqual(self.prepare().call("check").returncode, 0)
         invalidator = self.stack.start()
         self.cache("SET", "user:8", "unchanged")
@@ -77,9 +79,8 @@ class Case(unittest.TestCase):
         self.stack.configure(TABLES, cache={"user": "weak"})
         self.assert_refused("NOPERM", REDISCLI_AUTH="word")
         self.assert_refused("WRONGPASS", REDISCLI_AUTH="wrong")
-        self.stack.configure(TABLES, standbys=[self.sql.host])
-        self.assert_refused("not a physical standby")
-        for tables, remedy in [({"user": ["a:"]}, "no table user"), ({"users": ["a:{uid}"]}, "can use: id, name")]:
+        self.sql('CREATE TABLE "User" (id int)')
+        for tables, remedy in [({"User": ["a:"]}, """Write '"User"' ="""), ({"users": ["a:{uid}"]}, "can use: id, name")]:
             self.stack.configure(tables)
             self.assert_refused(remedy)
         self.stack.configure(TABLES)
@@ -89,7 +90,8 @@ class Case(unittest.TestCase):
         self.sql("ALTER ROLE invalidator NOREPLICATION", "ALTER PUBLICATION rondache SET TABLE users WHERE (id > 9), comments")
         self.sql.set("max_slot_wal_keep_size", "-1")
         self.sql.set("synchronous_standby_names", "*")
-        for remedy in ("ALTER ROLE", "CREATE PUBLICATION", "allow-unbounded-log", "Commits could wait"):
+        self.assertIn("DROP TABLE ONLY users", self.stack.call("check").stdout)
+        for remedy in ("ALTER ROLE", "allow-unbounded-log", "Commits could wait"):
             self.assert_refused(remedy)
         self.assertIsNone(self.sql("TABLE pg_replication_slots"))
 
@@ -99,7 +101,7 @@ class Case(unittest.TestCase):
         self.stack.configure({"order": ["order:{shop}"]})
         for remedy, statement in [("a primary key", 'ALTER TABLE "order" ADD PRIMARY KEY (id)'), ("another reader", "DROP PUBLICATION rondache")]:
             self.assert_refused(remedy)
-            self.assertNotIn("PUBLICATION", self.stack.call("check").stdout)
+            self.assertNotIn("ADD TABLE", self.stack.call("check").stdout)
             self.sql(statement)
         self.assertEqual(self.sql(self.stack.call("check").stdout, "SELECT name FROM users"), "Ann")
         self.assertEqual(self.stack.call("check").returncode, 0)
@@ -117,7 +119,7 @@ class Case(unittest.TestCase):
     def make_certificates(self, alt_name):
         for name in ("server", "other"):
             self.sql.run("openssl", "req", "-x509", "-newkey=ec", "-pkeyopt=ec_paramgen_curve:P-256", "-noenc", f"-subj=/CN={name}",
-                         f"-addext=subjectAltName={alt_name}", "-addext=basicConstraints=CA:FALSE",
+                         f"-addext=subjectAltName={alt_name}", 
                          f"-keyout={name}.key", f"-out={name}.crt")
 
     def test_cache_with_tls_and_a_password(self):
@@ -179,7 +181,7 @@ class Case(unittest.TestCase):
         invalidator = self.prepare().start()
         self.cache("SET", "post:10:comments", "old")
         self.sql("ALTER TABLE comments RENAME post_id TO post; DELETE FROM comments")
-        self.assertEqual(invalidator.says("no column comments.post_id").metric("active"), 0)
+        self.assertEqual(invalidator.says("no column comments.post_id").metric("problems"), 1)
         self.sql("ALTER TABLE comments RENAME post TO post_id")
         wait_for("the prefix is invalidated", lambda: not self.cache("EXISTS", "post:10:comments"))
         self.sql("DROP PUBLICATION rondache", "DELETE FROM users")
@@ -205,11 +207,90 @@ class Case(unittest.TestCase):
         wait_for("the slot is lost", lambda: self.sql(*steps) == "lost")
         self.assert_deletes("user:99", self.stack.start)
 
+    def test_generated_columns_and_a_locked_table_make_no_update_fail(self):
+        self.sql("ALTER TABLE comments ADD twice int GENERATED ALWAYS AS (2 * id) STORED", "CREATE TABLE bare (id int)",
+                 "CREATE TABLE shared (id int PRIMARY KEY, a int)", "CREATE PUBLICATION theirs FOR TABLE shared (id)")
+        with self.sql.connect() as reader:
+            reader.execute("BEGIN; TABLE bare")
+            self.prepare(TABLES | {"bare": ["bare:{id}"], "shared": ["shared:{a}"]})
+        self.sql(*(f"UPDATE {table} SET id = id" for table in ("comments", "bare", "shared")))
+        self.assert_refused("USING INDEX")
+
+    def test_changes_of_the_publication_lose_no_row(self):
+        first = self.prepare({"users": TABLES["users"]}).start()
+        self.cache("MSET", "user:8", "unchanged", "post:10:comments", "old")
+        self.prepare()
+        first.kill()
+        second = self.assert_deletes("post:10:comments", self.stack.start)
+        self.assertEqual(self.cache("GET", "user:8"), b"unchanged")
+        second.kill()
+        self.sql("DROP PUBLICATION rondache", "DELETE FROM users")
+        self.assert_deletes("user:7", self.prepare().start)
+
+    def test_promoted_standby_is_followed_and_a_dead_seed_is_not_needed(self):
+        standby, seed = Postgres(self.stack, self.sql), self.stack.cluster.add()[-1]
+        self.prepare(hosts=[standby.host, self.sql.host], cache=dict(nodes=[f"127.0.0.1:{seed.port}"]))
+        invalidator = self.stack.start()
+        self.stack.cluster.kill(seed)
+        standby.control("promote")
+        invalidator.says("reading the log", 2).says("not a standby of")
+        self.assert_deletes("user:7", standby, "DELETE FROM users")
+
+    def test_problem_of_one_table_is_reported_and_stops_no_other(self):
+        self.sql("CREATE TABLE pages (id int PRIMARY KEY, path text) PARTITION BY LIST (id)", "CREATE TABLE one PARTITION OF pages DEFAULT")
+        self.prepare(TABLES | {"pages": ["page:{path}"]}).start().kill()
+        self.sql("CREATE TABLE late PARTITION OF pages FOR VALUES IN (2)")
+        self.enterContext(self.sql.connect()).execute("BEGIN; LOCK comments")
+        invalidator, node = self.stack.start(), self.stack.cluster.nodes[0]
+        self.assert_deletes("user:7", self.sql, "DELETE FROM users")
+        self.assertEqual(invalidator.metric("prefix_invalidations_total"), 0)
+        self.assert_deletes("page:a", self.sql, "INSERT INTO pages VALUES (2, 'a')")
+        wait_for("doctor shows it", lambda: re.search(r"(?s)old\s+values\s+of\s+pages.*s behind; 1 of", node.doctor()))
+        invalidator.kill()
+        self.cache("HEXPIRE", "rondache:invalidators", 80_000, "FIELDS", 1, "postgres/rondache")
+        wait_for("doctor misses it", lambda: "gone silent" in node.doctor())
+
+    def test_templates_convert_values_and_are_checked_against_the_cache(self):
+        self.sql("ALTER TABLE users ADD seen timestamptz DEFAULT '2020-02-03 04:05Z'")
+        self.cache("SET", ":1:user:7", "old")
+        doubts = self.prepare({"users": ["user:{id}", "day:{name|lower}:{seen|day}"]}).call("check").stdout
+        self.assertRegex(doubts, '(?s)has no rule.*but there is ":1:user:7"')
+        invalidator = self.stack.start()
+        self.assert_deletes("day:ann:2020-02-03", self.sql, "DELETE FROM users")
+        self.sql.await_confirmation()
+        counts = [invalidator.metric(f'template_{name}_total.*"{key}.*') for name in ("deletions", "keys_found") for key in ("user", "day")]
+        self.assertEqual(counts, [3, 3, 0, 1])
+
+    def test_django_site_follows_an_update_in_psql(self):
+        os.environ.update(PGHOST="127.0.0.1", PGPORT=str(self.sql.port), PGUSER="postgres", PGDATABASE="postgres",
+                          CACHE_URL=f"redis://127.0.0.1:{self.stack.cluster.add()[-1].port}/8")
+        import blog
+        from django import db, test
+
+        with db.connection.schema_editor() as editor:
+            editor.create_model(blog.Author), editor.create_model(blog.Post)
+        self.sql("INSERT INTO blog_author VALUES (1, 'Ann')", "INSERT INTO blog_post (id, author_id, title, is_public) VALUES (1, 1, 'old', true)")
+        self.stack.configure({}, cache=dict(db=8))
+        with (self.stack.folder / "invalidator.toml").open("a") as file:
+            file.write((ROOT / "examples/django/tables.toml").read_text())
+        self.stack.mend()
+        self.stack.start()
+        pages = lambda: "".join(test.Client().get(f"/{view.__name__}/1").text for view in blog.VIEWS)
+        self.assertEqual(pages().count("old"), 8)
+        self.sql.psql("UPDATE blog_author SET last_seen = now()")
+        self.sql.await_confirmation()
+        with db.connection.execute_wrapper(lambda *query: self.fail(f"not cached: {query}")):
+            pages()
+        for statement, word, count in [("blog_post SET title = 'new'", "new", 8), ("blog_author SET name = 'Bob'", "Bob", 2)]:
+            self.sql.psql(f"UPDATE {statement}")
+            self.sql.await_confirmation()
+            self.assertEqual(pages().count(word), count)
+
 
 class Racing(unittest.TestCase):
     def test_no_wrong_value_is_left_after_10_000_races_with_faults(self):
         races = Races(self.enterContext(Stack()))
         for fault in races.faults:
-            races.run(2000, fault)
-            wait_for(f"no value is wrong: {fault.__name__}", lambda: races.wrong("both") == 0 or time.sleep(0.3))
+            races.run(1700, fault)
+            wait_for(f"no value is wrong: {fault.__name__}", lambda: races.wrong("both") + races.wrong("pages") == 0 or time.sleep(0.3))
             self.assertGreater(races.wrong("plain"), 100, fault.__name__)

@@ -9,7 +9,7 @@ use crate::{Result, database::PostgresOptions};
 
 const TABLES_TOML: &str = r#"
 [tables]
-"rondache_courses.courses" = { keys = ["shop:Course({id})", "shop:Catalogue"], prefixes = ["shop:"] }
+"rondache_courses.courses" = { keys = ["shop:Course({id})", "shop:Catalogue", { key = "tag:prices", columns = ["title", "price"] }], prefixes = ["shop:", "tag:"] }
 "rondache_courses.purchases" = { keys = ["shop:Library({customer})"], prefixes = ["shop:"] }
 "#;
 
@@ -17,8 +17,14 @@ const TABLES_TOML: &str = r#"
 pub(crate) async fn start(address: &PostgresOptions, node_port: u16) -> Result<Child> {
     let PostgresOptions { pg_host, pg_port, pg_user, pg_password, pg_database } = address;
     let client = address.connect().await?;
-    client.batch_execute("CREATE PUBLICATION rondache FOR TABLE courses, purchases").await?;
-    let postgres = format!("host = '{pg_host}:{pg_port}'\nuser = '{pg_user}'\ndatabase = '{pg_database}'");
+    client
+        .batch_execute(
+            "ALTER TABLE courses REPLICA IDENTITY FULL; CREATE PUBLICATION rondache FOR TABLE courses, purchases",
+        )
+        .await?;
+    // Only PostgreSQL 18 and later know this option, and need it.
+    _ = client.batch_execute("ALTER PUBLICATION rondache SET (publish_generated_columns = stored)").await;
+    let postgres = format!("hosts = ['{pg_host}:{pg_port}']\nuser = '{pg_user}'\ndatabase = '{pg_database}'");
     let file = NamedTempFile::new()?;
     std::fs::write(&file, format!("[postgres]\n{postgres}\n[cache]\nnodes = ['127.0.0.1:{node_port}']{TABLES_TOML}"))?;
 

@@ -17,7 +17,9 @@ pub(crate) const SHIELD_RULE: &str = "shop: LOADS 15 WAIT 800ms";
 const TTL: Duration = Duration::from_secs(300);
 
 pub(crate) struct Shop {
-    pub(crate) pages: Table<Page, Vec<Course>>,
+    pages: Table<Page, Vec<Course>>,
+    /// A customer's library joins purchases and courses. A course's row cannot name these pages, so they have a tag.
+    libraries: Table<Page, Vec<Course>>,
     client: Client,
     database: Arc<Database>,
 }
@@ -32,8 +34,14 @@ impl fmt::Display for Page {
 impl Shop {
     /// `loads_max` limits this instance's concurrent database reads. The limit applies even while the cache is down.
     pub(crate) fn new(client: Client, database: Arc<Database>, loads_max: usize) -> Self {
-        let (cache, origin) = (Cache::builder().loads_max(loads_max).build(client.clone()), database.clone());
-        Self { pages: cache.table("shop", TTL).loader(move |page| origin.clone().read(page)), client, database }
+        let cache = Cache::builder().loads_max(loads_max).build(client.clone());
+        let pages = cache.table("shop", TTL).loader_with(database.clone(), Database::read);
+        let libraries = cache.table("shop", TTL).tags(|_| ["prices"]).loader_with(database.clone(), Database::read);
+        Self { pages, libraries, client, database }
+    }
+
+    pub(crate) async fn page(&self, page: Page) -> Result<Vec<Course>> {
+        Ok(if let Page::Library(_) = page { &self.libraries } else { &self.pages }.get(&page).await?)
     }
 
     /// Records a purchase and invalidates its pages. No instance can then cache a page that it loaded before the

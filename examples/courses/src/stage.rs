@@ -102,7 +102,7 @@ impl Stage {
 
     pub(crate) async fn page(&self, page: Page) -> Result<Vec<Course>> {
         match self.is_shielded.load(Relaxed) {
-            true => Ok(self.next_shop().pages.get(&page).await?),
+            true => self.next_shop().page(page).await,
             false => self.next_shop().page_without_shield(page).await,
         }
     }

@@ -33,7 +33,7 @@ async function checkPurchase(page) {
 
 async function checkUpdateInPsql(page) {
   execFileSync("psql", ["-c", "UPDATE rondache_courses.courses SET price = 777 WHERE title = 'SQL for beginners'"]);
-  for (const part of ["#students", "#catalogue"]) await page.locator(part, { hasText: "€777" }).waitFor();
+  for (const part of ["#students", "#catalogue", "#library"]) await page.locator(part, { hasText: "€777" }).waitFor();
 }
 
 async function checkIncidents(page) {

@@ -156,6 +156,14 @@ groups:
             The cache may hold old values. Look for a very large transaction, for a listed standby that is down or
             behind, and for errors in the invalidator's log.
 
+      - alert: RondacheInvalidatorDegraded
+        expr: max by (namespace, job) (rondache_invalidator_problems) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the invalidator has a problem with a table or a server"
+          description: Some keys may stay old, or are deleted too often. `rondache-invalidator check` prints the remedy.
+
       - alert: RondacheInvalidatorHoldsLog
         expr: max by (namespace, job) (rondache_invalidator_slot_bytes) > 2e9
         for: 5m
