@@ -15,7 +15,7 @@ from support import DEPLOY, TARGET, attempt, need, run, step
 
 CACHE = TARGET / "deploy"
 PACKAGES = TARGET / "packages"
-IMAGE = "rondache:0.2.0"
+IMAGE = "rondache:0.3.0"
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 
 
