@@ -196,7 +196,7 @@ def watch_forecast(prefix, follows):
             if (turn, step) == (0, 50 * 10):
                 avalanches = json.loads(client("RONDACHE", "ADVISE"))["forecast"]["avalanches"]
                 for advice in next(it for it in avalanches if it["prefix"] == prefix)["advice"][: 3 if follows else 1]:
-                    print(advice["text"], advice["command"] and (advice["command"], client(*advice["command"].split())))
+                    print(advice["text"], advice["command"] and (advice["command"], client(*advice["command"]["call"])))
             time.sleep(max(0, began + step / 50 - time.monotonic()))
         print(prefix, "worst second and its loads:", *misses.most_common(1)[0], flush=True)
 

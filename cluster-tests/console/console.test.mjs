@@ -93,7 +93,7 @@ describe("members", () => {
     const metrics = async () => (await fetch(`${cluster.nodes[0].url}metrics`, { signal })).text();
     const signal = AbortSignal.timeout(PATIENCE_MS);
     while (!/^rondache_predicted_avalanche_loads_per_second [1-9]/m.test(await metrics())) await nextPoll(page, "overview");
-    for (const line of await page.locator("#avalanches .command code").allInnerTexts()) await client.call(...line.split(" "));
+    for (const line of await page.locator("#avalanches .command code").allInnerTexts()) await run(process.env.TEST_NODE_BINARY, line.split(" ").slice(1));
     await page.locator("#avalanches").waitFor({ state: "hidden" });
     await client.flushall();
   }));
@@ -105,7 +105,7 @@ describe("members", () => {
 
     cluster.nodes[2].child.kill("SIGKILL");
     await seeMember(page, "three", "dead");
-    await see(page, "#health .command", "rondache forget three");
+    await see(page, "#health .command", `rondache forget --node ${cluster.nodes[0].address} three`);
     await see(page, "#events li", /three.*dead/);
     assert.notEqual(await page.innerText("#health h2"), healthy);
 
@@ -113,6 +113,8 @@ describe("members", () => {
     await seeMember(page, "four", "active");
     await see(page, "#events li", "four");
     await see(page, "#ring text", "four");
+    await see(page, "#events li", /5,46\d slots change their owner/);
+    await see(page, "#charts .values", /\d MiB.*used/);
   }));
 
   test("the page says that its node is frozen, and recovers by itself", () => visit(cluster.nodes[1].url, async (page) => {

@@ -2,7 +2,8 @@
 
 use std::{
     io::{Read, Write},
-    process::Command,
+    net::SocketAddr,
+    process::{Command, Stdio},
 };
 
 use rondache_test_kit::{
@@ -11,6 +12,8 @@ use rondache_test_kit::{
     programs, wire,
 };
 use serde_json::Value;
+
+use crate::operators::KillOnDrop;
 
 fn advice(node: &NodeProcess) -> Value {
     serde_json::from_str(&call::<String>(&mut node.connect(), "RONDACHE ADVISE")).expect("JSON")
@@ -22,9 +25,9 @@ fn predicted_hit_ratio(advice: &Value, size: &str) -> f64 {
 }
 
 /// Runs a cache-aside client on about 100 MB of keys, a few of which get most reads. Returns its hit ratio.
-fn measure_hit_ratio(node: &NodeProcess) -> f64 {
+fn measure_hit_ratio(mut link: redis::Connection) -> f64 {
     const READS: usize = 64_000;
-    let (mut link, mut rng, mut noise) = (node.connect(), fastrand::Rng::with_seed(1), vec![0; 8 << 20]);
+    let (mut rng, mut noise) = (fastrand::Rng::with_seed(1), vec![0; 8 << 20]);
     rng.fill(&mut noise);
     let mut misses = 0;
     for _ in 0..READS / 32 {
@@ -46,7 +49,7 @@ fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
     let start = |count| ClusterProcess::start(count, &["--maxmemory", "32mb", "--threads", "1"]);
     let mut three = start(3);
     assert!(advice(&three.nodes[0])["lacking"].as_str().is_some_and(|it| it.starts_with("Not enough data yet")));
-    let now = measure_hit_ratio(&three.nodes[0]);
+    let now = measure_hit_ratio(three.nodes[0].connect());
     let report = advice(&three.nodes[1]);
     assert!((predicted_hit_ratio(&report, "now") - now).abs() < 0.002, "{now}: {report}");
     let node = three.nodes[2].addr().to_string();
@@ -58,8 +61,129 @@ fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
             .is_ok_and(|(_, text)| text.contains("rondache_predicted_hit_ratio{size=\"one_more\"} 0."))
     });
     drop(three);
-    let real = measure_hit_ratio(&start(4).nodes[0]);
+    let real = measure_hit_ratio(start(4).nodes[0].connect());
     assert!(real > now + 0.02 && (predicted_hit_ratio(&report, "one_more") - real).abs() < 0.02, "{real}: {report}");
+}
+
+/// An operator who pastes what the tools print. The nodes have a password, and an address that no other test uses.
+struct Operator {
+    addr: SocketAddr,
+    home: tempfile::TempDir,
+}
+
+impl Operator {
+    const SECRET: &str = "0123456789abcdefghijklmnopqrstuvwxyz";
+
+    fn new() -> Self {
+        let home = tempfile::tempdir().expect("a directory");
+        std::fs::write(home.path().join("the password"), "pw\n").expect("a file");
+        Self { addr: SocketAddr::from(([127, 72, fastrand::u8(..), fastrand::u8(1..255)], 15_432)), home }
+    }
+
+    fn start_node(&self, number: u16) -> NodeProcess {
+        let join = if number > 0 { format!("--join {}", self.addr) } else { String::new() };
+        let flags = format!(
+            "--cluster-name shop --requirepass pw --cluster-secret {} --maxmemory 32mb --threads 1 {join}",
+            Self::SECRET
+        );
+        let addr = SocketAddr::new(self.addr.ip(), self.addr.port() + number);
+        NodeProcess::start_with(
+            Command::new(binary()),
+            addr,
+            &Vec::from_iter(flags.split_whitespace().map(str::to_owned)),
+        )
+    }
+
+    fn connect(&self) -> redis::Connection {
+        redis::Client::open(format!("redis://:pw@{}", self.addr)).and_then(|it| it.get_connection()).expect("a node")
+    }
+
+    fn shell(&self, line: &str) -> Command {
+        let mut shell = Command::new("bash");
+        shell
+            .arg("-c")
+            .arg(format!("rondache() {{ exec \"$0\" \"$@\"; }}; {line}"))
+            .arg(binary())
+            .current_dir(&self.home);
+        shell
+    }
+
+    fn tool(&self, name: &str) -> Command {
+        self.shell(&format!(
+            "rondache {name} -h {} -p {} --password-file 'the password'",
+            self.addr.ip(),
+            self.addr.port()
+        ))
+    }
+
+    fn read(&self, tool: &str) -> String {
+        String::from_utf8_lossy(&self.tool(tool).output().expect("bash").stdout).into_owned()
+    }
+
+    /// Waits until a tool reports `problem`, and returns the next command that it prints.
+    fn await_advice(&self, node: &mut NodeProcess, tool: &str, problem: &str) -> String {
+        let mut line = None;
+        node.wait_until(problem, |_| {
+            let text = self.read(tool);
+            let rest = text.split_once(problem).unwrap_or_default().1;
+            line = rest.lines().find(|line| line.starts_with("    rondache")).map(str::to_owned);
+            line.is_some()
+        });
+        line.unwrap_or_default()
+    }
+
+    /// Pastes the command for `problem`, and waits until the tool no longer reports that.
+    fn mend(&self, node: &mut NodeProcess, tool: &str, problem: &str) {
+        let line = self.await_advice(node, tool, problem);
+        programs::run(&mut self.shell(&line), b"");
+        node.wait_until(&line, |_| !self.read(tool).contains(problem));
+    }
+}
+
+#[test]
+fn advised_commands_work_as_printed() {
+    let operator = Operator::new();
+    let first = &mut operator.start_node(0);
+    first.wait_ready();
+    let mut link = operator.connect();
+    let mut use_two_slots = || (0..12).for_each(|_| call::<()>(&mut link, "LMOVE a b LEFT LEFT"));
+    use_two_slots();
+    operator.mend(first, "doctor", "a cluster would refuse");
+    use_two_slots();
+    let mut second = operator.start_node(1);
+    operator.mend(first, "doctor", "a second node waits");
+    let mut third = operator.start_node(2);
+    third.wait_ready();
+    programs::run(&mut operator.tool("status --wait"), b"");
+
+    for key in (0..200).map(|number| format!("it's $(false):{number}")) {
+        (0..4).for_each(|_| redis::cmd("GET").arg(&key).exec(&mut link).expect("a miss"));
+        (0..4).for_each(|_| redis::cmd("SET").arg(&key).arg(1).exec(&mut link).expect("no error"));
+    }
+    operator.mend(first, "advise", "loaded several times");
+
+    measure_hit_ratio(operator.connect());
+    let join = operator.await_advice(first, "advise", "A fourth node");
+    operator.mend(first, "advise", "Twice the memory on each node");
+    first.wait_until("has the new limits", |_| operator.read("status").matches("/64.00M").count() == 3);
+    call::<()>(&mut link, "CONFIG SET rebalance-bandwidth 1mb");
+    let mut fourth = operator.shell(&join);
+    let fourth = KillOnDrop(
+        fourth.env("RONDACHE_CLUSTER_SECRET", Operator::SECRET).stderr(Stdio::null()).spawn().expect("bash"),
+    );
+    let wait = operator.await_advice(first, "doctor", "Stop no node");
+    call::<()>(&mut link, "CONFIG SET rebalance-bandwidth 0");
+    programs::run(&mut operator.shell(&wait), b"");
+    assert!(operator.read("status").contains("4 members"));
+
+    drop(fourth);
+    operator.mend(first, "doctor", "is dead, frozen or cut off");
+    second.kill();
+    third.kill();
+    first.wait_until("sees both deaths", |_| operator.read("doctor").matches("forget --force").count() == 2);
+    assert!(!operator.tool("status").output().expect("bash").status.success());
+    operator.mend(first, "status", "NO QUORUM");
+    call::<()>(&mut link, "SET a 1");
 }
 
 #[test]
@@ -99,7 +223,7 @@ fn transaction_and_script_cannot_ask_for_advice() {
 }
 
 /// Sends a request to the console, and returns the response's status code and body.
-fn console_request(node: std::net::SocketAddr, line: &str, authorization: &str) -> (u16, String) {
+fn console_request(node: SocketAddr, line: &str, authorization: &str) -> (u16, String) {
     let (mut socket, mut response) = (wire::connect_with_timeouts(node), String::new());
     write!(socket, "{line} HTTP/1.0\r\nauthorization: {authorization}\r\n\r\n").expect("an open port");
     socket.read_to_string(&mut response).expect("a response");

@@ -131,9 +131,7 @@ fn second_node_waits_for_an_application_that_it_would_break_and_its_leave_mends_
     cluster.nodes.iter_mut().for_each(|node| node.wait_until("says why", |node| node.log().contains("must wait")));
     client.assert_reply("LMOVE a b LEFT LEFT", "$-1|");
 
-    let log = cluster.nodes[1].log();
-    let advised = log.split('\'').find(|quoted| quoted.starts_with("rondache admit")).expect("a command");
-    programs::run(Command::new(binary()).args(advised.split(' ').skip(1)), b"");
+    client.assert_reply("RONDACHE ADMIT", "+OK|");
     cluster.wait_settled(2);
     assert!(client.query_text("LMOVE a b LEFT LEFT").starts_with("CROSSSLOT"));
     cluster.nodes[1].terminate();

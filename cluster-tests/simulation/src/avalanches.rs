@@ -77,8 +77,9 @@ impl Site {
 
     /// Runs an advised command, and returns the peak that its sentence has promised.
     fn follow(&mut self, advice: &Value) -> u64 {
-        let [text, command] = ["text", "command"].map(|name| advice[name].as_str().expect("advice"));
-        assert_eq!(self.node.run(command), "+OK|", "{command}");
+        let words: Vec<String> = serde_json::from_value(advice["command"]["call"].clone()).expect("a command");
+        let (text, command) = (advice["text"].as_str().expect("advice"), words.join(" "));
+        assert_eq!(self.node.run(&command), "+OK|", "{command}");
         let figure = text.split_once("fewer than ").and_then(|(_, rest)| rest.split(' ').next());
         figure.and_then(|figure| figure.replace(',', "").parse().ok()).unwrap_or_else(|| panic!("{text}"))
     }

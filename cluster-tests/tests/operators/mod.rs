@@ -90,7 +90,7 @@ fn run_doctor(node: &NodeProcess) -> (bool, String) {
 }
 
 /// Another program, which is killed when the value is dropped.
-struct KillOnDrop(Child);
+pub(crate) struct KillOnDrop(pub(crate) Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {

@@ -192,7 +192,8 @@ impl DemoCluster {
             is_over.store(true, Relaxed);
             changed.map(|()| reader.join().unwrap_or_default())
         })?;
-        print_line(format_args!("\n{}", render::status(&self.client()?.status()?)));
+        let status = self.client()?.status()?;
+        print_line(format_args!("\n{}", render::status(&status, &Target::of_demo(self.ports()[0]))));
         print_line(format_args!(
             "{reads} reads, {errors} errors, {misses} misses. The slowest took {} ms.",
             slowest.as_millis()

@@ -63,7 +63,7 @@ export class TimeChart {
       scales: { x: { range: timeRange }, y: { range: (_plot, _lowest, highest) => [0, max ?? Math.max(highest * 1.15, 1)] } },
       axes: [
         { ...axis, size: 22, space: 55, incrs: [60, 120, 300, 600, 900, 1800, 3600, 10_800, 43_200], values: "{HH}:{mm}", grid: { show: false } },
-        { ...axis, size: 48, space: 24, values: (_plot, ticks) => ticks.map((value) => (value === 0 ? "0" : tick(value))) },
+        { ...axis, size: 58, space: 24, values: (_plot, ticks) => ticks.map((value) => (value === 0 ? "0" : tick(value))) },
       ],
       series: [{}, ...series.map(line)],
       hooks: { setCursor: [() => this.#showValues()] },

@@ -1,7 +1,7 @@
 // The Keys view: one key's facts, families, the shield's rules, slow commands and hot keys.
 
 import {
-  bar, byId, bytes, command, compact, count, empty, fill, html, keyName, micros, millis, note, percent, rate, silence, status, table,
+  bar, byId, bytes, compact, count, empty, fill, html, keyName, micros, millis, note, percent, rate, silence, status, table,
   time, wholePercent,
 } from "./dom.js";
 import { causeBar, mainCause } from "./size.js";
@@ -59,7 +59,7 @@ function familyTable(families) {
 }
 
 function ruleTable(rules) {
-  if (rules.length === 0) return empty("No rules to show. With one, a single client loads a missing key.", command("SHIELD SET prefix"));
+  if (rules.length === 0) return empty("No rules to show. With a rule of SHIELD SET, a single client loads a missing key.");
   return table("Shield rules", rules, (rule) => rule.prefix, [
     { title: "Prefix", cell: (rule) => prefix(rule.prefix) },
     { title: "Hits", isNumber: true, cell: ({ hits }) => count(hits) },

@@ -31,6 +31,14 @@ const charts = [
       { field: "loads_saved", label: "saved by the shield", color: "green" },
     ],
   },
+  {
+    title: "Memory", format: bytes, tick: bytes, hint: "Of all nodes, with replicas and the buffers of clients",
+    series: [{ field: "used_bytes", label: "used", color: "blue" }, { field: "limit_bytes", label: "limit", color: "grey" }],
+  },
+  {
+    title: "Evictions", format: rate, tick: compact,
+    series: [{ field: "evictions", label: "keys per second", color: "pink" }],
+  },
 ].map((options) => new TimeChart(byId("charts"), options));
 
 const forecastChart = new TimeChart(byId("coming"), {
@@ -65,15 +73,10 @@ export function showOverview(overview) {
   if (steps.length > 0) forecastChart.show(steps);
 }
 
-/** A remedy has its commands in single quotes, or at its end after a colon. */
-function withCommands(remedy) {
-  const parts = remedy.split(/'(rondache \w+ [^']+)'|(?<=: )(rondache .+)$/);
-  return html("p.muted", {}, parts.map((part, at) => (at % 3 === 0 ? part : part && command(part))));
-}
-
 function health({ health, problems, growth, invalidators }) {
-  const item = ({ members = [], what, remedy }) =>
-    html("li", {}, html("p", {}, members.length > 0 && html("b", {}, `${members.join(", ")}: `), what), withCommands(remedy));
+  const item = ({ members = [], what, remedy, command: line }) => html("li", {},
+    html("p", {}, members.length > 0 && html("b", {}, `${members.join(", ")}: `), what),
+    html("p.muted", {}, remedy), line && command(line));
   return note(health.level,
     html("h2", { "aria-live": "polite" }, status(health.level, health.sentence)),
     problems.length > 0 && html("ul.problems", {}, problems.map(item)),

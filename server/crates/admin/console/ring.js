@@ -1,13 +1,9 @@
-// Draws the ring. From the inside out:
-//
-// 1. A sector for each member, grouped by zone. Its pale end stands for slots that have yet to arrive or to go.
-// 2. The zones.
-// 3. The 16384 slots in their order, each in the colour of its owner.
+// Draws the ring: a sector for each member, grouped by zone. Its pale end stands for slots that have yet to arrive or to go.
 
 import { count, counted, html, seconds, svg, wholePercent } from "./dom.js";
 
 const SLOTS = 16384;
-const RADIUS = { members: 96, zones: 122, zoneNames: 133, slots: 151 };
+const RADIUS = { members: 112, zones: 138, zoneNames: 149 };
 /** A member without slots still gets a sector, in which its number fits. */
 const SECTOR_MIN = SLOTS / 48;
 const LETTER_WIDTH = 6.6;
@@ -68,18 +64,6 @@ function zoneArcs(sectors) {
   });
 }
 
-/** One path for each colour, because there may be thousands of runs. */
-function slotBand(owners, members) {
-  const paths = new Map();
-  let slot = 0;
-  for (const [length, owner] of owners) {
-    const color = members[owner]?.color ?? "red";
-    paths.set(color, (paths.get(color) ?? "") + arc(RADIUS.slots, slot / SLOTS, (slot + length) / SLOTS));
-    slot += length;
-  }
-  return [...paths].map(([color, d]) => svg(`path.band.${color}`, { d }));
-}
-
 function caption(moving, unowned) {
   const eta = moving?.seconds_left != null && `, about ${seconds(moving.seconds_left)}`;
   return html("figcaption", {},
@@ -87,19 +71,17 @@ function caption(moving, unowned) {
     moving && html("p", {},
       html("progress", { max: moving.slots_done + moving.slots_left, value: moving.slots_done, "aria-label": "Slots moved" }),
       `${counted(moving.slots_left, "slot")} to move`, eta),
-    html("p.muted", {}, `Inside: each member's share${moving ? ", pale where it changes" : ""}.`),
-    html("p.muted", {}, "Outside: each slot's owner."));
+    html("p.muted", {}, `Each member's share${moving ? ", pale where it changes" : ""}.`));
 }
 
-/** `members` have a `number` and a `color`, and are in the order to which `owners` refers. */
-export function ring({ owners, moving, replicas }, members) {
+/** `members` have a `number` and a `color`. */
+export function ring({ moving, replicas }, members) {
   const present = members.filter((member) => member.state !== "left");
   const sectors = sectorsOf(present.toSorted((a, b) => a.number - b.number));
   const replicaCount = Math.min(replicas, present.filter((member) => member.state !== "dead").length - 1);
-  const unowned = owners.reduce((sum, [length, owner]) => sum + (owner == null ? length : 0), 0);
+  const unowned = members.reduce((left, member) => left - member.slots_owned, SLOTS);
   return html("figure", {},
     svg("svg.ring", { viewBox: "-160 -160 320 320", role: "img", "aria-label": "The members' shares of the slots" },
-      svg("g", {}, slotBand(owners, members)),
       svg("g", {}, zoneArcs(sectors)),
       svg("g", {}, sectors.map(memberSector)),
       svg("text.total", { y: -10 }, counted(present.length, "member")),

@@ -8,6 +8,7 @@
 //! The change is a difference, not a ratio. With a ratio, one hot key that is always missing would promise gains that
 //! no size brings.
 
+mod command;
 mod forecast;
 mod remedies;
 mod sentences;
@@ -23,6 +24,7 @@ use rondache_vocabulary::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    command::AdvisedCommand,
     forecast::{Avalanche, Forecast},
     sentences::{format_bytes, format_count, format_percent, suggests_other_than_cached_values},
 };
@@ -240,7 +242,7 @@ pub struct Recommendation {
     /// One or more whole sentences.
     pub text: String,
     /// The command that carries out the advice.
-    pub command: Option<String>,
+    pub command: Option<AdvisedCommand>,
 }
 
 /// The report of `rondache advise`. docs/console.md describes its fields.
@@ -303,8 +305,10 @@ pub struct ReportContext<'a> {
     pub jitter_exceptions: Option<String>,
     /// The Unix time.
     pub now_ms: u64,
-    /// The address at which a new node can join.
-    pub seed: String,
+    /// The flags of one more node.
+    pub join_flags: Vec<String>,
+    /// What else such a node needs, as sentences that each follow a blank.
+    pub join_hint: &'a str,
 }
 
 impl Advice {
@@ -421,7 +425,7 @@ impl Advice {
         self.hidden_families = merged.len() - self.families.len();
         self.families.sort_by_key(|family| std::cmp::Reverse((family.bytes, family.hits + family.misses)));
         let bytes = merged.values().map(|family| family.bytes).sum();
-        self.advice = sentences::all_recommendations(self, bytes, &reader.seed);
+        self.advice = sentences::all_recommendations(self, bytes, reader);
         self.families.truncate(FAMILIES_MAX);
     }
 

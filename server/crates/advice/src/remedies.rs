@@ -3,9 +3,9 @@
 use rondache_vocabulary::shield::rules::{AUTO_LEASE_MS_MIN, Options};
 
 use crate::{
-    Recommendation, ReportContext, Severity,
+    AdvisedCommand, Recommendation, ReportContext, Severity,
     forecast::{Avalanche, LOADS_PER_S_MIN},
-    sentences::{format_count, quote_for_redis_cli, recommendation},
+    sentences::{format_count, recommendation},
 };
 
 /// A promised peak is this many times the expected one, for the errors of the sample and for chance.
@@ -66,7 +66,7 @@ pub(crate) fn advise(avalanche: &Avalanche, has_exempt_keys: bool, context: &Rep
     let set_rule = |options: Options| {
         // Name the jitter also if it is the default.
         let others = (context.show_options)(&Options { jitter_percent: Options::default().jitter_percent, ..options });
-        Some(format!("SHIELD SET {}{others} JITTER {}", quote_for_redis_cli(prefix), options.jitter_percent))
+        Some(AdvisedCommand::call("SHIELD SET", prefix, &format!("{others} JITTER {}", options.jitter_percent)))
     };
 
     let needed = ((20.0 * wanted_s / ttl_s).ceil() * 5.0).min(JITTER_PERCENT_MAX) as u8;
@@ -86,8 +86,8 @@ pub(crate) fn advise(avalanche: &Avalanche, has_exempt_keys: bool, context: &Rep
         (
             text,
             context.jitter_exceptions.as_ref().map(|exceptions| {
-                let keys = quote_for_redis_cli(&format!("all{exceptions}"));
-                format!("CONFIG SET ttl-jitter-keys {keys} ttl-jitter {jitter_percent}")
+                let (keys, jitter) = (format!("all{exceptions}"), format!("ttl-jitter {jitter_percent}"));
+                AdvisedCommand::call("CONFIG SET ttl-jitter-keys", &keys, &jitter)
             }),
         )
     } else {

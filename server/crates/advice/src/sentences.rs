@@ -1,6 +1,6 @@
 //! Turns a prediction into sentences of advice for operators.
 
-use super::{Advice, KeyFamilyStats, Recommendation, Scenario, ScenarioSize, Severity};
+use super::{Advice, AdvisedCommand, KeyFamilyStats, Recommendation, ReportContext, Scenario, ScenarioSize, Severity};
 
 /// A change is worth its cost if it raises the hit ratio by at least this much.
 const HIT_RATIO_GAIN_MIN: f64 = 0.01;
@@ -52,14 +52,14 @@ pub(super) fn scenario_label(size: ScenarioSize, nodes: usize) -> String {
     }
 }
 
-pub(super) fn recommendation(level: Severity, text: String, command: Option<String>) -> Recommendation {
+pub(super) fn recommendation(level: Severity, text: String, command: Option<AdvisedCommand>) -> Recommendation {
     Recommendation { level, text, command }
 }
 
 /// Returns all advice, starting with the advice on the cluster's size. `bytes` is the total of all key families.
-pub(super) fn all_recommendations(advice: &Advice, bytes: u64, seed: &str) -> Vec<Recommendation> {
+pub(super) fn all_recommendations(advice: &Advice, bytes: u64, reader: &ReportContext<'_>) -> Vec<Recommendation> {
     let mut all =
-        advice.scenario_for(ScenarioSize::Now).map_or_else(Vec::new, |now| cluster_size_advice(advice, now, seed));
+        advice.scenario_for(ScenarioSize::Now).map_or_else(Vec::new, |now| cluster_size_advice(advice, now, reader));
     let mut stampeded: Vec<&KeyFamilyStats> =
         advice.families.iter().filter(|it| it.stampedes > 0 && !it.is_shielded).collect();
     stampeded.sort_by_key(|family| std::cmp::Reverse(family.stampedes));
@@ -78,7 +78,7 @@ fn is_worthwhile_gain(from: &Scenario, to: &Scenario) -> bool {
         || gain >= SMALL_HIT_RATIO_GAIN_MIN && gain >= ORIGIN_LOAD_CUT_MIN * (1.0 - from.hit_ratio)
 }
 
-fn cluster_size_advice(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Recommendation> {
+fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'_>) -> Vec<Recommendation> {
     let gaining = |size| advice.scenario_for(size).filter(|other| is_worthwhile_gain(now, other));
     let effect = |other: &Scenario| {
         let (hits, loads) = (
@@ -93,18 +93,18 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Recom
     let limit = |size: ScenarioSize| {
         let mebibytes =
             advice.memory_bytes as f64 * size.memory_factor() / advice.nodes.max(1) as f64 / f64::from(1 << 20);
-        Some(format!("CONFIG SET maxmemory {}mb", mebibytes.ceil()))
+        Some(AdvisedCommand::set_maxmemory(mebibytes.ceil() as u64))
     };
-    let (mut all, join) = (Vec::new(), Some(format!("rondache --join {seed}")));
+    let (mut all, join, hint) = (Vec::new(), Some(AdvisedCommand::Join(reader.join_flags.clone())), reader.join_hint);
     if let Some(other) = gaining(ScenarioSize::OneMore) {
         all.push(recommendation(
             Severity::Warn,
-            format!("{} node {}.", ordinal_phrase(advice.nodes + 1), effect(other)),
+            format!("{} node {}.{hint}", ordinal_phrase(advice.nodes + 1), effect(other)),
             join,
         ));
     } else if let Some(other) = gaining(ScenarioSize::TwoMore) {
         let why = if advice.nodes <= advice.replicas { " The first of them would only hold replicas." } else { "" };
-        all.push(recommendation(Severity::Warn, format!("Two more nodes {}.{why}", effect(other)), join));
+        all.push(recommendation(Severity::Warn, format!("Two more nodes {}.{why}{hint}", effect(other)), join));
     }
     if let Some(other) = gaining(ScenarioSize::Double) {
         let place = if advice.nodes > 1 { " on each node" } else { "" };
@@ -146,7 +146,7 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, seed: &str) -> Vec<Recom
             "One node fewer would still give {} hits, if all keys may be evicted.",
             format_percent(other.hit_ratio)
         );
-        all.push(recommendation(Severity::Ok, text, Some(format!("rondache leave --node {seed}"))));
+        all.push(recommendation(Severity::Ok, text, Some(AdvisedCommand::Leave)));
     }
     all
 }
@@ -200,7 +200,7 @@ fn stampede_advice(family: &KeyFamilyStats) -> Option<Recommendation> {
         family_display_name(family)
     );
     let level = if family.stampedes < STAMPEDE_WARNING_THRESHOLD { Severity::Ok } else { Severity::Warn };
-    Some(recommendation(level, text, Some(format!("SHIELD SET {}", quote_for_redis_cli(prefix)))))
+    Some(recommendation(level, text, Some(AdvisedCommand::call("SHIELD SET", prefix, ""))))
 }
 
 fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Recommendation> {
@@ -220,7 +220,7 @@ fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Reco
             lasting * 100.0
         );
         let mebibytes = (2 * advice.used_bytes / advice.nodes.max(1) as u64).div_ceil(1 << 20).next_power_of_two();
-        recommendation(Severity::Warn, text, Some(format!("CONFIG SET maxmemory {}mb", mebibytes.max(256))))
+        recommendation(Severity::Warn, text, Some(AdvisedCommand::set_maxmemory(mebibytes.max(256))))
     })
 }
 
@@ -231,20 +231,4 @@ fn family_display_name(family: &KeyFamilyStats) -> String {
 fn ordinal_phrase(number: usize) -> String {
     const ORDINALS: [&str; 9] = ["second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth"];
     number.checked_sub(2).and_then(|at| ORDINALS.get(at)).map_or("One more".to_owned(), |word| format!("A {word}"))
-}
-
-/// Quotes an argument for redis-cli. Key names are untrusted, so no character may keep its meaning for a shell.
-pub(super) fn quote_for_redis_cli(text: &str) -> String {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b":_-./=@".contains(byte);
-    if text.as_bytes().iter().all(is_plain) {
-        return text.to_owned();
-    }
-    // Single quotes mean the same in a shell and at the prompt of redis-cli.
-    if !text.ends_with('\\') && !text.contains(|it: char| it == '\'' || it.is_control()) {
-        return format!("'{text}'");
-    }
-    let escape = |byte: u8| {
-        if is_plain(&byte) { char::from(byte).to_string() } else { format!("\\x{byte:02x}") }
-    };
-    format!("\"{}\"", String::from_iter(text.bytes().map(escape)))
 }

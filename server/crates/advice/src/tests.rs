@@ -28,14 +28,16 @@ fn advice_for(shape: ClusterShape, member: NodeObservation, families: &[sample::
         ttl_jitter_percent: 10,
         exempt_prefixes: Vec::new(),
         now_ms: 0,
-        seed: "a:1".into(),
+        join_flags: vec!["--join".into(), "a:1".into()],
+        join_hint: "",
     };
     advice.add_families_and_advice(families.iter(), &reader);
     advice
 }
 
 fn advice_lines(advice: &Advice) -> Vec<String> {
-    advice.advice.iter().map(|it| format!("{} [{}]", it.text, it.command.as_deref().unwrap_or_default())).collect()
+    let line = |it: &Recommendation| it.command.as_ref().map(|command| command.line(&[])).unwrap_or_default();
+    advice.advice.iter().map(|it| format!("{} [{}]", it.text, line(it))).collect()
 }
 
 const MISSES_FALLING_WITH_SIZE: [u64; SIMULATED_SIZES] = [30_000, 20_000, 15_000, 10_000, 6000, 5000, 4000, 2000];
@@ -48,7 +50,7 @@ fn change_of_the_sample_is_applied_to_the_real_misses() {
             "A fourth node would raise hits from 91.0 % to 94.6 %, and lower the origin's loads from 270 to 162 a second. \
              [rondache --join a:1]",
             "Twice the memory on each node would raise hits from 91.0 % to 96.4 %, and lower the origin's loads from 270 to 108 \
-             a second. [CONFIG SET maxmemory 200mb]",
+             a second. [rondache call --all CONFIG SET maxmemory 200mb]",
         ]
     );
 }
@@ -118,8 +120,11 @@ fn families_are_named_only_to_those_who_may_see_them() {
     let advice = advice_for(THREE_NODES, full_node_observation(9000, [9000; SIMULATED_SIZES]), &families);
     let lines = advice_lines(&advice);
     assert_eq!(lines[0], "More memory will not help: 80 % of the misses are expiries of `page:*`. []");
-    assert!(lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[SHIELD SET user:]"), "{lines:?}");
-    assert!(lines[2].ends_with("[SHIELD SET '$(x):']") && lines.len() == 3, "{lines:?}");
+    assert!(
+        lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[rondache call SHIELD SET user:]"),
+        "{lines:?}"
+    );
+    assert!(lines[2].ends_with("[rondache call SHIELD SET '$(x):']") && lines.len() == 3, "{lines:?}");
     assert!(advice.hidden_families == 1 && !serde_json::to_string(&advice).unwrap().contains("secret"));
 }
 

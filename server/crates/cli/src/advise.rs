@@ -22,19 +22,19 @@ const FAMILIES_MAX: usize = 12;
 /// # Errors
 /// The node cannot be reached, refuses, or is in no cluster.
 pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
-    let (mut client, _) = Client::connect_or_find_demo(target)?;
+    let (mut client, target) = Client::connect_or_find_demo(target)?;
     if client.status().is_ok_and(|status| status.is_searching_for_cluster()) {
         return Err(ClientError::NoCluster);
     }
     let advice: Advice = client.query_json("ADVISE")?;
     let printed = match is_json {
         true => print(&(serde_json::to_string(&advice).unwrap_or_default() + "\n")),
-        false => print_sentences(&render_advice(&advice).unwrap_or_default()),
+        false => print_sentences(&render_advice(&advice, &target).unwrap_or_default()),
     };
     printed.map_err(ClientError::Output)
 }
 
-fn render_advice(advice: &Advice) -> Result<String, fmt::Error> {
+fn render_advice(advice: &Advice, target: &Target) -> Result<String, fmt::Error> {
     let nodes = counted(advice.nodes as u64, "node", "nodes");
     let limit =
         if advice.is_limited { format!(" of {}", format_bytes(advice.memory_bytes)) } else { ", no limit".to_owned() };
@@ -80,7 +80,11 @@ fn render_advice(advice: &Advice) -> Result<String, fmt::Error> {
     if advice.hidden_families > 0 {
         writeln!(out, "Families that this user may not read: {}\n", advice.hidden_families)?;
     }
-    advice.advice.iter().chain(avalanche_advice(advice)).for_each(|it| out += &(render_recommendation(it) + "\n"));
+    advice
+        .advice
+        .iter()
+        .chain(avalanche_advice(advice))
+        .for_each(|it| out += &(render_recommendation(it, target) + "\n"));
     out.pop();
     Ok(out)
 }
@@ -89,8 +93,8 @@ pub(crate) fn avalanche_advice(advice: &Advice) -> impl Iterator<Item = &Recomme
     advice.forecast.avalanches.iter().flat_map(|avalanche| &avalanche.advice)
 }
 
-pub(crate) fn render_recommendation(Recommendation { text, command, .. }: &Recommendation) -> String {
-    format!("{text}\n{}", command.as_ref().map(|command| format!("  → {command}\n")).unwrap_or_default())
+pub(crate) fn render_recommendation(Recommendation { text, command, .. }: &Recommendation, target: &Target) -> String {
+    format!("{text}\n{}", command.as_ref().map(|command| target.advise(command)).unwrap_or_default())
 }
 
 fn family_row(family: &KeyFamilyStats) -> [String; 8] {

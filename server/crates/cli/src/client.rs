@@ -90,6 +90,12 @@ pub enum ClientError {
     /// The node is still looking for its cluster.
     #[error("this node is not in a cluster yet; its log says what it has found at its seeds")]
     NoCluster,
+    /// The node sees half of the members at most.
+    #[error("this node has no quorum")]
+    NoQuorum,
+    /// Some members have not executed a command.
+    #[error("not done at {0}")]
+    Incomplete(String),
     /// A tool's `--timeout` has passed. The text says what the tool was still waiting for.
     #[error("--timeout has passed: {0}")]
     TimedOut(String),
@@ -192,7 +198,24 @@ impl Client {
     /// The connection broke, or the reply is an error.
     pub fn query(&mut self, words: &[&str]) -> Result<Value, ClientError> {
         self.send(&Requests::single(&Vec::from_iter(words.iter().map(|word| word.as_bytes()))))?;
-        self.receive_success()
+        self.receive_success().map_err(|error| match &error {
+            ClientError::Refused { refusal, .. }
+                if words[0] == "RONDACHE" && refusal.starts_with("ERR unknown command") =>
+            {
+                let name = self.server_name().unwrap_or_else(|| "another server".to_owned());
+                self.not_a_node_error(format_args!("it is {name}; --node HOST:PORT names a node"))
+            }
+            _ => error,
+        })
+    }
+
+    /// Such as `Valkey 9.1.0`.
+    fn server_name(&mut self) -> Option<String> {
+        let info = String::from_utf8_lossy(self.query(&["INFO", "server"]).ok()?.as_bytes()?).into_owned();
+        ["Valkey", "Dragonfly", "Redis"].into_iter().find_map(|name| {
+            let field = format!("{}_version:", name.to_lowercase());
+            Some(format!("{name} {}", info.lines().find_map(|line| line.strip_prefix(&field))?))
+        })
     }
 
     /// Sends the requests as one pipeline, and returns their replies.

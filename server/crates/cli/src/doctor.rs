@@ -59,24 +59,22 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
         );
     }
     // Members that have the same problem share a paragraph.
-    let mut problems: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
-    for (name, Problem { what, remedy }) in found {
-        problems.entry((what, remedy)).or_default().push(name);
-    }
+    let mut problems: BTreeMap<Problem, Vec<String>> = BTreeMap::new();
+    found.into_iter().for_each(|(name, problem)| problems.entry(problem).or_default().push(name));
+    let render = |Problem { what, remedy, command }: &Problem| match command {
+        Some(command) => format!("{what}\n  → {remedy}:\n{}", target.advise(command)),
+        None => format!("{what}\n  → {remedy}\n"),
+    };
     let mut text = format!("cluster {}, members checked: {}\n", status.cluster_name, members.len());
-    for ((what, remedy), names) in &problems {
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "\n{}: {what}\n  → {remedy}", names.join(", "));
-    }
-    hints.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "\nnote: {what}\n  → {remedy}"));
+    text.extend(problems.iter().map(|(problem, names)| format!("\n{}: {}", names.join(", "), render(problem))));
+    text.extend(hints.iter().map(|hint| format!("\nnote: {}", render(hint))));
     // A user who may not ask for advice still gets the checks.
-    let advice = client.query_json("ADVISE").unwrap_or_default();
-    let invalidators = advice["invalidators"].as_array().into_iter().flatten().filter_map(|line| line.as_str());
-    invalidators.for_each(|line| _ = writeln!(text, "\n{line}"));
-    avalanche_advice(&advice).for_each(|it| _ = write!(text, "\nnote: {}", render_recommendation(it)));
+    let advice: rondache_advice::Advice = client.query_json("ADVISE").unwrap_or_default();
+    advice.invalidators.iter().for_each(|line| _ = writeln!(text, "\n{line}"));
+    avalanche_advice(&advice).for_each(|it| _ = write!(text, "\nnote: {}", render_recommendation(it, target)));
     if let Some(Growth { answer, obstacles }) = status.growth.as_ref().filter(|_| !status.is_searching_for_cluster()) {
         let _ = writeln!(text, "\n{answer}");
-        obstacles.iter().for_each(|Problem { what, remedy }| _ = writeln!(text, "{what}\n  → {remedy}"));
+        text.extend(obstacles.iter().map(render));
         text.push('\n');
     }
     text += if problems.is_empty() { "no problems\n" } else { "\n" };
@@ -90,7 +88,7 @@ fn check_member(
     member: &MemberStatus,
     hints: &mut BTreeSet<Problem>,
 ) -> Vec<Problem> {
-    let Some(addrs) = member.addrs.for_clients(target.tls.is_some()) else {
+    let Some((addrs, target)) = member.addrs.for_clients(target.tls.is_some()).zip(target.at_member(member)) else {
         return vec![problem(
             "it has no port like the first node's".to_owned(),
             "give all members a tls-port, or a port",
@@ -104,13 +102,6 @@ fn check_member(
     if first.me() == Some(member) {
         problems.extend(first.problems.iter().cloned());
         return problems;
-    }
-    let mut target = target.clone();
-    // If the member has no host name, verify its certificate against the one from `--node`, because the certificate may
-    // not list the member's IP address.
-    let first_node = std::mem::replace(&mut target.node, member.named(addrs.main).to_string());
-    if let (Some(tls), Some((host, _)), None) = (&mut target.tls, first_node.rsplit_once(':'), &member.hostname) {
-        tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());
     }
     match Client::connect(&target).and_then(|mut client| client.status()) {
         Ok(status) if status.me().is_none_or(|me| me.id != member.id) => {

@@ -1,5 +1,5 @@
 //! The commands of the `rondache` program. `serve` runs a node, and `demo` runs a whole cluster in one process.
-//! `status`, `doctor`, `advise`, `leave`, `stop`, `forget`, `weight`, `import` and `export` talk to a running node. `check` reads a configuration.
+//! `status`, `doctor`, `advise`, `call`, `admit`, `leave`, `stop`, `forget`, `weight`, `import` and `export` talk to a running node. `check` reads a configuration.
 //! `secret`, `completions` and `manual` print what their names say.
 
 pub mod advise;
@@ -13,12 +13,13 @@ pub mod status;
 mod tls;
 pub mod transfer;
 
-use std::{ffi::OsString, path::PathBuf, time::Duration};
+use std::{ffi::OsString, net::Ipv6Addr, path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind, parser::ValueSource, value_parser};
 use clap_complete::Shell;
 use rondache_config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings, sizes};
 use rondache_request::REDIS_VERSION;
+use rondache_status::{MemberStatus, problems::AdvisedCommand};
 
 use self::{orders::AdminCommand, status::StatusOptions};
 
@@ -30,6 +31,14 @@ const DEMO_NODES: u16 = 3;
 pub const DEMO_NODES_MAX: u16 = 32;
 /// The highest `--port` of a demo. It leaves room for each node's cluster bus port, 10,000 above its main port.
 const DEMO_PORT_MAX: u16 = u16::MAX - 10_000 - DEMO_NODES_MAX;
+
+/// Commands that people try, and what to use instead.
+const EXPECTED_COMMANDS: [(&[&str], &str); 4] = [
+    (&["backup", "dump", "save"], "'rondache export backup.rdb' writes all keys to a file"),
+    (&["restore", "migrate"], "'rondache import backup.rdb' copies keys from a file, or from a server"),
+    (&["join", "start", "run"], "without a command, 'rondache' runs a node; '--join HOST:PORT' adds it to a cluster"),
+    (&["cli", "ping", "get", "set", "info"], "use redis-cli, or 'rondache call PING'"),
+];
 
 /// Options of the demo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +64,7 @@ pub enum Invocation {
     Doctor(Target),
     /// Show predictions for other cluster sizes. `true`: as JSON.
     Advise(Target, bool),
-    /// Send `leave`, `stop`, `forget` or `weight` to a running node.
+    /// Send a command to a running node.
     Order(AdminCommand),
     /// Copy keys into a cluster, or out of it.
     Transfer(Box<transfer::Transfer>),
@@ -81,6 +90,8 @@ pub struct Target {
     pub user: Option<String>,
     /// `None`: the port has no TLS.
     pub tls: Option<TargetTls>,
+    /// The flags that let another tool log in alike, for advice. They never contain the password.
+    pub(crate) login_flags: Vec<String>,
 }
 
 /// How a tool connects with TLS.
@@ -102,9 +113,9 @@ pub fn parse(
     args: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Invocation, ConfigError> {
-    let args: Vec<OsString> = args.into_iter().collect();
+    let mut args: Vec<OsString> = args.into_iter().collect();
     let environment: Vec<_> = environment.into_iter().collect();
-    let first = args.get(1).and_then(|first| first.to_str()).unwrap_or_default();
+    let first = &*args.get(1).map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
     let is_tool =
         clap_command().get_subcommands().any(|it| it.get_name() == first && !["serve", "check"].contains(&first));
     if let Some(redis) = redis::CommandLine::parse_if_redis_style(&args, env::config_file_path(&environment).as_deref())
@@ -121,6 +132,14 @@ pub fn parse(
         let invocation = if first == serve_cli::CHECK_SUBCOMMAND { Invocation::Check } else { Invocation::Serve };
         return Ok(invocation(Box::new(Settings::from_sources(args, environment)?)));
     }
+    if let Some((_, tip)) = EXPECTED_COMMANDS.iter().find(|(names, _)| names.contains(&first)) {
+        let message = format!("there is no command '{first}'\n\n  tip: {tip}");
+        return Err(clap_command().error(ErrorKind::InvalidSubcommand, message).into());
+    }
+    // A tool's `-h` names a host, as that of redis-cli does. With nothing behind it, it asks for help.
+    if let Some(last) = args.last_mut().filter(|last| is_tool && *last == "-h") {
+        *last = "--help".into();
+    }
     let matches = clap_command().try_get_matches_from(&args)?;
     let target = |matches| parse_target(matches, &environment);
     Ok(match matches.subcommand() {
@@ -136,6 +155,11 @@ pub fn parse(
         }),
         Some(("doctor", matches)) => Invocation::Doctor(target(matches)?),
         Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
+        Some(("call", matches)) => Invocation::Order(AdminCommand::Call {
+            target: target(matches)?,
+            words: matches.get_many("words").into_iter().flatten().cloned().collect(),
+            is_for_all: matches.get_flag("all"),
+        }),
         Some(("admit", matches)) => Invocation::Order(AdminCommand::Admit(target(matches)?)),
         Some(("leave", matches)) => Invocation::Order(AdminCommand::Leave(target(matches)?, parse_timeout(matches))),
         Some(("stop", matches)) => Invocation::Order(AdminCommand::Stop(target(matches)?, parse_timeout(matches))),
@@ -192,15 +216,27 @@ fn parse_target(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> R
         Ok(file) => Ok(file.lines().next().unwrap_or_default().to_owned()),
         Err(error) => Err(ConfigError::File { path: path.into(), source: std::io::Error::other(error) }),
     };
-    let password = text("password").filter(|word| !word.is_empty()).map(Ok);
+    let is_given = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
+    let password = match is_given("askpass") {
+        true => Some(output::ask_password().map_err(|source| ConfigError::File { path: "/dev/stdin".into(), source })),
+        false => text("password").filter(|word| !word.is_empty()).map(Ok),
+    };
+    let mut login_flags = Vec::from_iter(tls.is_some().then(|| "--tls".to_owned()));
+    for name in ["cacert", "cert", "key", "sni", "user", "password-file"].into_iter().filter(|name| is_given(name)) {
+        login_flags.extend([format!("--{name}"), text(name).unwrap_or_default()]);
+    }
+    login_flags.extend((is_given("password") || is_given("askpass")).then(|| "--askpass".to_owned()));
+    let host = text("host").map(|host| if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host });
+    let port = matches.get_one::<u16>("port").unwrap_or(&6379);
     let fallback = environment.iter().find(|(name, value)| name == "REDISCLI_AUTH" && !value.is_empty());
     Ok(Target {
-        node: text("node").unwrap_or_default(),
-        is_default: matches.value_source("node") == Some(ValueSource::DefaultValue),
+        node: text("node").unwrap_or_else(|| format!("{}:{port}", host.as_deref().unwrap_or("127.0.0.1"))),
+        is_default: !["node", "host", "port"].into_iter().any(is_given),
         password: password.or_else(|| text("password-file").map(from_file)).transpose()?,
         fallback_password: fallback.map(|(_, value)| value.to_string_lossy().into_owned()),
         user: text("user"),
         tls,
+        login_flags,
     })
 }
 
@@ -214,7 +250,26 @@ impl Target {
             fallback_password: None,
             user: None,
             tls: None,
+            login_flags: Vec::new(),
         }
+    }
+
+    /// The line that shows an advised command, with the flags that have reached this node.
+    pub(crate) fn advise(&self, command: &AdvisedCommand) -> String {
+        let node = if self.is_default { &[][..] } else { &["--node".to_owned(), self.node.clone()] };
+        format!("{}{}\n", output::COMMAND_INDENT, command.line(&[node, &self.login_flags].concat()))
+    }
+
+    /// The same login at another member. `None`: it has no port with TLS, or none without, as this target has.
+    pub(crate) fn at_member(&self, member: &MemberStatus) -> Option<Self> {
+        let node = member.named(member.addrs.for_clients(self.tls.is_some())?.main).to_string();
+        let mut target = Self { node, is_default: false, ..self.clone() };
+        // If the member has no host name, verify its certificate against the one from `--node`, because the certificate
+        // may not list the member's IP address.
+        if let (Some(tls), Some((host, _)), None) = (&mut target.tls, self.node.rsplit_once(':'), &member.hostname) {
+            tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());
+        }
+        Some(target)
     }
 }
 
@@ -289,27 +344,61 @@ fn clap_command() -> Command {
     let admit = Command::new("admit")
         .about("Let a second node join, although some commands will fail then")
         .args(target_args());
+    let call = Command::new("call")
+        .about("Send a Redis command to one node, or to each")
+        .arg(Arg::new("all").long("all").action(ArgAction::SetTrue).help("To each live member, in turn"))
+        .args(target_args())
+        .arg(Arg::new("words").value_name("COMMAND").required(true).num_args(1..).trailing_var_arg(true));
     let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
-    let tools =
-        [demo, status, doctor, advise, admit, leave, stop, forget, weight, import, export, secret, completions, manual];
-    serve_cli::command().subcommands(tools)
+    let tools = [
+        demo,
+        status,
+        doctor,
+        advise,
+        call,
+        admit,
+        leave,
+        stop,
+        forget,
+        weight,
+        import,
+        export,
+        secret,
+        completions,
+        manual,
+    ];
+    let help = Arg::new("help").long("help").action(ArgAction::Help).help("Print this help");
+    serve_cli::command()
+        .subcommands(tools.map(|tool| tool.arg(&help)))
+        .after_help("Commands ask the node at 127.0.0.1:6379. For another one, write --node\nHOST:PORT or -h HOST -p PORT behind the command: rondache status -p 6380")
 }
 
-fn target_args() -> [Arg; 9] {
+fn target_args() -> [Arg; 12] {
     let file = |name: &'static str| Arg::new(name).long(name).value_name("FILE").requires("tls");
     [
         Arg::new("node")
             .long("node")
             .value_name("HOST:PORT")
-            .default_value("127.0.0.1:6379")
+            .short_alias('s')
             .value_parser(|text: &str| match text.contains([':', '/']) && !text.contains("://") {
                 true => Ok(text.to_owned()),
                 false => {
                     Err("expected HOST:PORT, such as 127.0.0.1:7001, or the path of a Unix socket, such as ./node.sock")
                 }
             })
-            .help("The node to ask, by its main port, or by the path of its Unix socket"),
+            .help("The node to ask, by its main port, or by the path of its Unix socket [default: 127.0.0.1:6379]"),
+        Arg::new("host").short('h').long("host").value_name("HOST").conflicts_with("node").help("The node's host"),
+        Arg::new("port")
+            .short('p')
+            .long("port")
+            .value_name("PORT")
+            .value_parser(value_parser!(u16))
+            .conflicts_with("node")
+            .help("The node's main port"),
+        Arg::new("askpass").long("askpass").action(ArgAction::SetTrue).help("Read the password from standard input"),
         Arg::new("password")
+            .short('a')
+            .alias("pass")
             .long("password")
             .env("RONDACHE_REQUIREPASS")
             .hide_env_values(true)
@@ -343,9 +432,9 @@ mod tests {
     }
 
     #[test]
-    fn short_help_fits_on_one_screen_and_long_help_has_no_markdown() {
-        let short = clap_command().term_width(80).render_help().to_string();
-        assert!(short.lines().count() <= 24, "{short}");
+    fn help_fits_on_two_screens_and_long_help_has_no_markdown() {
+        let short = clap_command().term_width(80).try_get_matches_from(["rondache", "--help"]).unwrap_err().to_string();
+        assert!(short.lines().count() <= 48 && short.contains("--help-all"), "{short}");
         let long = clap_command().term_width(0).render_long_help().to_string();
         assert!(long.contains("--ttl-jitter-keys") && !long.contains('`') && !long.contains("]("), "{long}");
     }
@@ -370,6 +459,15 @@ mod tests {
         assert_eq!(weight.as_deref(), Some("2.5"));
         let Ok(Invocation::Demo(demo)) = parsed(&["demo", "--nodes", "5"]) else { panic!() };
         assert_eq!((demo.nodes, demo.port), (5, 7001));
+    }
+
+    #[test]
+    fn habits_of_other_tools_work_or_get_a_tip() {
+        let Ok(Invocation::Doctor(target)) = parsed(&["doctor", "-h", "::1", "-p", "7", "-a", "pw"]) else { panic!() };
+        assert_eq!(target.advise(&AdvisedCommand::Leave).trim(), "rondache leave --node '[::1]:7' --askpass");
+        for (args, text) in [(&["doctor", "-h"][..], "--askpass"), (&["backup"], "rondache export")] {
+            assert!(parsed(args).is_err_and(|error| error.to_string().contains(text)), "{args:?}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `rondache leave`, `rondache stop`, `rondache forget` and `rondache weight`.
+//! `rondache call`, `admit`, `leave`, `stop`, `forget` and `weight`.
 
 use std::{
     net::TcpStream,
@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_protocol::resp::value::Value;
 use rondache_status::MemberStatus;
 
 use crate::{
@@ -20,6 +21,15 @@ const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A command for a running node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminCommand {
+    /// Send any command, and print the reply.
+    Call {
+        /// The node that is asked.
+        target: Target,
+        /// The command and its arguments.
+        words: Vec<String>,
+        /// Whether each live member gets the command.
+        is_for_all: bool,
+    },
     /// Let a second node join, although clients use commands that a cluster refuses.
     Admit(Target),
     /// Hand all slots over, then exit. The tool waits for this long at most.
@@ -45,6 +55,8 @@ pub enum AdminCommand {
 /// The node cannot be reached, refuses, or does not end in time.
 pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
     match order {
+        AdminCommand::Call { target, words, is_for_all: true } => call_all(target, words),
+        AdminCommand::Call { target, words, .. } => print(&(call(target, words)? + "\n")).map_err(ClientError::Output),
         AdminCommand::Admit(target) => {
             Client::connect(target)?.query(&["RONDACHE", "ADMIT"])?;
             print_line(
@@ -74,6 +86,30 @@ pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
             Ok(())
         }
     }
+}
+
+fn call(target: &Target, words: &[String]) -> Result<String, ClientError> {
+    fn show(reply: &Value) -> String {
+        match reply {
+            Value::Array(items) => Vec::from_iter(items.iter().map(show)).join("\n"),
+            Value::Integer(number) => number.to_string(),
+            _ => String::from_utf8_lossy(reply.as_bytes().or(reply.as_error()).unwrap_or(b"(nil)")).into_owned(),
+        }
+    }
+    Ok(show(&Client::connect(target)?.query(&Vec::from_iter(words.iter().map(String::as_str)))?))
+}
+
+/// Sends a command to each live member, also after it has failed at one.
+fn call_all(target: &Target, words: &[String]) -> Result<(), ClientError> {
+    let (status, mut failed) = (Client::connect(target)?.status()?, Vec::new());
+    for member in status.members.iter().filter(|member| !member.state.is_gone()) {
+        let target = if status.me() == Some(member) { Some(target.clone()) } else { target.at_member(member) };
+        let target = target.ok_or_else(|| "it has no port like the first node's".to_owned());
+        let reply = target.and_then(|target| call(&target, words).map_err(|error| error.to_string()));
+        failed.extend(reply.is_err().then_some(member.name.as_str()));
+        print_line(&format!("{}: {}", member.name, reply.unwrap_or_else(|error| error).replace('\n', "\n  ")));
+    }
+    if failed.is_empty() { Ok(()) } else { Err(ClientError::Incomplete(failed.join(", "))) }
 }
 
 /// Tells the node to leave, and waits until it has exited.

@@ -1,8 +1,12 @@
-//! Writes the tools' results to standard output.
+//! Writes the tools' results to standard output, and asks for passwords.
 
 use std::io::{self, Write as _};
 
 use indicatif::HumanCount;
+use rustix::termios::{self, LocalModes, OptionalActions};
+
+/// What is before an advised command. Such a line is never broken, so that it can be pasted.
+pub(crate) const COMMAND_INDENT: &str = "    ";
 
 /// Prints `text` as it is.
 ///
@@ -22,7 +26,7 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
 /// # Errors
 /// The output cannot be written, for example on a full disk.
 pub fn print_sentences(text: &str) -> io::Result<()> {
-    match rustix::termios::tcgetwinsize(io::stdout()).map(|size| usize::from(size.ws_col)) {
+    match termios::tcgetwinsize(io::stdout()).map(|size| usize::from(size.ws_col)) {
         Ok(columns @ 1..) => print(&Vec::from_iter(text.split('\n').map(|line| wrap(line, columns))).join("\n")),
         _ => print(text),
     }
@@ -32,7 +36,7 @@ pub fn print_sentences(text: &str) -> io::Result<()> {
 /// after its indentation counts as a table row, and is left whole.
 fn wrap(line: &str, columns: usize) -> String {
     let words = line.trim_start_matches([' ', '→']);
-    if words.contains("  ") {
+    if words.contains("  ") || line.starts_with(COMMAND_INDENT) {
         return line.to_owned();
     }
     let mut wrapped = line[..line.len() - words.len()].to_owned();
@@ -53,6 +57,20 @@ fn wrap(line: &str, columns: usize) -> String {
     wrapped
 }
 
+/// Reads a line from standard input. A terminal gets a prompt, and does not show the line.
+pub(crate) fn ask_password() -> io::Result<String> {
+    let (input, mut line) = (io::stdin(), String::new());
+    let shown = termios::tcgetattr(&input).ok();
+    if let Some(mut hidden) = shown.clone() {
+        write!(io::stderr(), "Password: ")?;
+        hidden.local_modes = (hidden.local_modes - LocalModes::ECHO) | LocalModes::ECHONL;
+        termios::tcsetattr(&input, OptionalActions::Now, &hidden)?;
+    }
+    let read = input.read_line(&mut line);
+    shown.iter().try_for_each(|shown| termios::tcsetattr(&input, OptionalActions::Now, shown))?;
+    read.map(|_| line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
 /// A count with its noun, such as `1 key` or `1,000 keys`.
 pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{} {}", HumanCount(count), if count == 1 { one } else { many })
@@ -69,6 +87,7 @@ mod tests {
         assert_eq!(wrap("  → add a node, or memory", 14), "  → add a\n    node, or\n    memory");
         assert_eq!(wrap("cache-0.cache-nodes is dead", 10), "cache-0.cache-nodes\nis dead");
         assert_eq!(wrap("*  now  97 %", 5), "*  now  97 %");
+        assert_eq!(wrap("    rondache leave", 5), "    rondache leave");
         assert_eq!(wrap("", 5), "");
     }
 }

@@ -5,9 +5,9 @@ use std::{array, collections::BTreeSet, fmt::Write as _, ops::Range};
 use rondache_cluster::member::WEIGHT_ONE;
 use rondache_config::sizes::human_size;
 use rondache_protocol::slot::SLOTS;
-use rondache_status::{ClusterStatus, MemberState, MemberStatus, Rebalancing};
+use rondache_status::{ClusterStatus, MemberState, MemberStatus, Rebalancing, problems::AdvisedCommand};
 
-use crate::client::ClientError;
+use crate::{Target, client::ClientError};
 
 /// Characters of a bar.
 const BAR_LEN: usize = 20;
@@ -16,7 +16,7 @@ const LINE_LEN_MAX: usize = 80;
 
 /// The whole report.
 #[must_use]
-pub fn status(status: &ClusterStatus) -> String {
+pub fn status(status: &ClusterStatus, target: &Target) -> String {
     if status.is_searching_for_cluster() {
         return format!("{}\n", ClientError::NoCluster);
     }
@@ -76,9 +76,11 @@ pub fn status(status: &ClusterStatus) -> String {
         let _ = writeln!(text, "{waiting} slots wait for dead members");
     }
     if waiting > 0 || !status.has_majority {
-        let names = Vec::from_iter(BTreeSet::from_iter(dead.map(|member| status.unique_name(member)))).join(" ");
-        let _ =
-            writeln!(text, "only if these have ended for good, and are not just cut off:\n  rondache forget {names}");
+        let members = Vec::from_iter(BTreeSet::from_iter(dead.map(|member| status.unique_name(member))));
+        if !members.is_empty() {
+            text += "only if these have ended for good, and are not just cut off:\n";
+            text += &target.advise(&AdvisedCommand::Forget { members, is_forced: !status.has_majority });
+        }
     }
     text
 }
@@ -218,6 +220,10 @@ mod tests {
     use rondache_status::{HitsAndMisses, three_nodes};
 
     use super::*;
+
+    fn status(status: &ClusterStatus) -> String {
+        super::status(status, &Target::of_demo(1))
+    }
 
     #[test]
     fn members_are_listed_in_columns_with_their_shares() {

@@ -34,18 +34,18 @@ pub struct StatusOptions {
 /// Prints the cluster's status.
 ///
 /// # Errors
-/// The node cannot be reached or is in no cluster, or `--wait` timed out.
+/// The node cannot be reached, is in no cluster or has no quorum, or `--wait` timed out.
 pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
     if let Some(timeout) = options.wait {
         wait_until_healthy(&options.target, timeout)?;
     }
-    let (mut client, _) = Client::connect_or_find_demo(&options.target)?;
+    let (mut client, target) = Client::connect_or_find_demo(&options.target)?;
     loop {
         let status = client.status()?;
         let text = match options.is_json {
             true => serde_json::to_string(&status).unwrap_or_default() + "\n",
             false if status.is_searching_for_cluster() && !options.watches => return Err(ClientError::NoCluster),
-            false => render::status(&status),
+            false => render::status(&status, &target),
         };
         let mut out = io::stdout().lock();
         let begin = if options.watches && !options.is_json && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
@@ -53,7 +53,8 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
             Ok(()) if options.watches => {}
             // A reader that has gone, as with `| head`, is no error.
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => return Err(ClientError::Output(error)),
-            _ => return if status.is_searching_for_cluster() { Err(ClientError::NoCluster) } else { Ok(()) },
+            _ if status.is_searching_for_cluster() => return Err(ClientError::NoCluster),
+            _ => return status.has_majority.then_some(()).ok_or(ClientError::NoQuorum),
         }
         drop(out);
         thread::sleep(REFRESH_INTERVAL);

@@ -37,13 +37,20 @@ fn value_from_flag(parameter: &'static Parameter, matches: &ArgMatches) -> Optio
     })
 }
 
-/// The settings that `-h` shows, as (name, value placeholder, help text).
-const SHORT_HELP_SETTINGS: [(&str, &str, &str); 5] = [
+/// The settings that `--help` shows, as (name, value placeholder, help text).
+const SHORT_HELP_SETTINGS: [(&str, &str, &str); 12] = [
     ("listen", "ADDRESS:PORT", "Where clients connect [default: 127.0.0.1:6379]"),
     ("requirepass", "PASSWORD", "The password of clients"),
     ("join", "HOST[:PORT]", "A node of the cluster to join"),
     ("cluster-secret", "SECRET", "The secret that all nodes share"),
     ("maxmemory", "SIZE", "The memory for keys, such as 2gb"),
+    ("port", "PORT", "Another port at the same address"),
+    ("advertise", "HOST[:PORT]", "The address that others reach this node at"),
+    ("replicas", "COUNT", "The replicas of each key [default: 1]"),
+    ("dir", "DIRECTORY", "Where the keys stay during a restart"),
+    ("ttl-jitter-keys", "KEYS", "What gets TTL jitter: all, or prefixes"),
+    ("shield-rules", "RULES", "The prefixes to protect from stampedes"),
+    ("keep", "KEYS", "Databases and prefixes never to evict"),
 ];
 
 /// The subcommand that runs a node.
@@ -54,7 +61,9 @@ pub const CHECK_SUBCOMMAND: &str = "check";
 /// The definition of the command line.
 pub fn command() -> Command {
     let with_flags = |command: Command| {
-        command.args(flags()).after_long_help(
+        let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort).help("Print this help");
+        let all = Arg::new("help-all").long("help-all").action(ArgAction::HelpLong).help("Describe every setting");
+        command.disable_help_flag(true).args(flags()).args([help, all]).after_long_help(
             "Every flag is also a key of the TOML file that --config names, and an environment variable: --ttl-jitter \
              is RONDACHE_TTL_JITTER. The command line outranks the environment, and that the file. Most can be changed \
              while the node runs: by CONFIG SET ttl-jitter 5, or in the file, followed by SIGHUP.",
@@ -64,16 +73,9 @@ pub fn command() -> Command {
         .version(env!("CARGO_PKG_VERSION"))
         .about("A distributed cache that protects a database. It speaks the Redis protocol")
         .override_usage("rondache [OPTIONS | COMMAND]")
-        .help_template("{about}\n{usage-heading} {usage}\n{all-args}{after-help}")
+        .help_template("{about}\n\n{usage-heading} {usage}\n\n{all-args}{after-help}")
         .disable_version_flag(true)
-        .arg(
-            Arg::new("version")
-                .short('V')
-                .long("version")
-                .action(ArgAction::Version)
-                .help("Print version")
-                .hide_short_help(true),
-        )
+        .arg(Arg::new("version").short('V').long("version").action(ArgAction::Version).help("Print the version"))
         .args_conflicts_with_subcommands(true)
         .disable_help_subcommand(true)
         .subcommand(with_flags(Command::new(SERVE_SUBCOMMAND)).about("Run a node, as without a command").hide(true))
@@ -112,6 +114,7 @@ fn flag(heading: &'static str, parameter: &'static Parameter, defaults: &Setting
     let action = if matches!(parameter.form, ValueFormat::Lines(_)) { ArgAction::Append } else { ArgAction::Set };
     let arg = Arg::new(parameter.name)
         .long(parameter.name)
+        .short((parameter.name == "port").then_some('p'))
         .action(action)
         .allow_negative_numbers(true)
         .hide(parameter.has_no_effect())

@@ -8,7 +8,7 @@ use std::{fmt::Write as _, net::SocketAddr};
 use parking_lot::Mutex;
 use rondache_config::parameters::show_databases;
 use rondache_protocol::slot::WholeDatabases;
-use rondache_status::problems::{Growth, Problem};
+use rondache_status::problems::{AdvisedCommand, Growth, Problem, problem};
 use rondache_system::clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
@@ -167,9 +167,8 @@ impl Obstacles {
                 "a second node must wait, because a cluster would refuse commands that an application sends to database {}",
                 group.db
             ),
-            remedy: format!(
-                "'rondache doctor --node {me}' names them, with the remedy. 'rondache admit --node {me}' lets the node in all the same"
-            ),
+            remedy: format!("'rondache doctor --node {me}' prints them, and what to do"),
+            command: None,
         })
     }
 
@@ -186,30 +185,38 @@ impl Obstacles {
             format!("database {}", whole.bits().trailing_zeros())
         };
         let describe = |group: &ObstacleGroup| {
-            let (db, mut verb) = (group.db, "refuse");
-            let mut remedy =
-                format!("let these clients use {other}, where any keys go together, and send CONFIG RESETSTAT");
-            match group.cause {
+            let (db, moving) = (group.db, format!("let these clients use {other}, where any keys go together"));
+            let (verb, remedy) = match group.cause {
                 Some(ObstacleCause::Isolation) => {
-                    (verb, remedy) = ("run, but isolate only within each slot,", format!("if that matters, {remedy}"));
+                    ("run, but isolate only within each slot,", format!("if that matters, {moving}"))
                 }
-                Some(_) => remedy = format!("{CHANGE_APPLICATION_REMEDY}. Then send CONFIG RESETSTAT"),
-                None if may_change => {
-                    remedy += &format!(
-                        ". Or restart this node with --whole-databases {wanted}: database {db} then gains failover from more nodes, \
-                     but no room. A node that runs with --dir keeps its keys; otherwise use 'rondache export' and 'rondache import'"
-                    )
-                }
-                None => {}
+                Some(_) => ("refuse", CHANGE_APPLICATION_REMEDY.to_owned()),
+                None if may_change => (
+                    "refuse",
+                    format!(
+                        "restart this node with --whole-databases {wanted}: database {db} then gains failover from more nodes, \
+                     but no room. The keys stay if the node runs with --dir. Or {moving}"
+                    ),
+                ),
+                None => ("refuse", moving),
+            };
+            Problem {
+                what: format!("in database {db} a cluster would {verb} {}", group.format_commands()),
+                remedy: format!("{remedy}, and then clear this record"),
+                command: Some(AdvisedCommand::call("CONFIG", "RESETSTAT", "")),
             }
-            Problem { what: format!("in database {db} a cluster would {verb} {}", group.format_commands()), remedy }
         };
         let answer = match groups.iter().any(ObstacleGroup::is_of_application) {
             true => "Not yet.",
             false if groups.is_empty() => "Yes: a cluster would accept all commands that this node has seen.",
             false => "Yes, but note:",
         };
-        Growth { answer: format!("Can I add a node? {answer}"), obstacles: groups.iter().map(describe).collect() }
+        let admission = groups.iter().any(ObstacleGroup::keeps_nodes_out).then(|| Problem {
+            command: Some(AdvisedCommand::Admit),
+            ..problem("until then a second node waits".to_owned(), "if those commands may fail, let it in")
+        });
+        let obstacles = groups.iter().map(describe).chain(admission).collect();
+        Growth { answer: format!("Can I add a node? {answer}"), obstacles }
     }
 }
 
@@ -235,7 +242,7 @@ impl ObstacleGroup {
         } else if std::mem::replace(&mut self.reported_until_ms, now_ms + ONE_TIME_PROBLEM_TTL.as_millis() as u64)
             <= now_ms
         {
-            let Problem { what, remedy } = self.problem();
+            let Problem { what, remedy, .. } = self.problem();
             tracing::warn!("{what}; {remedy}");
         }
     }
@@ -245,10 +252,7 @@ impl ObstacleGroup {
             Some(_) => CHANGE_APPLICATION_REMEDY,
             None => "let these clients use a whole database (by default 8 to 15), or give their keys a common {tag}",
         };
-        Problem {
-            what: format!("in database {} the cluster refuses {}", self.db, self.format_commands()),
-            remedy: remedy.to_owned(),
-        }
+        problem(format!("in database {} the cluster refuses {}", self.db, self.format_commands()), remedy)
     }
 
     fn format_commands(&self) -> String {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_status::problems::{DataLossCounts, DataLossKind, Problem};
+use rondache_status::problems::{DataLossCounts, DataLossKind, Problem, problem};
 
 use super::obstacles::Obstacles;
 
@@ -74,10 +74,7 @@ impl Problems {
     pub fn list(&self) -> Vec<Problem> {
         let (all, now) = (self.present.lock(), Instant::now());
         let present = all.iter().filter(|(_, (_, until))| *until > now);
-        present
-            .map(|(what, (remedy, _))| Problem { what: what.clone(), remedy: remedy.clone() })
-            .chain(self.obstacles.problems())
-            .collect()
+        present.map(|(what, (remedy, _))| problem(what.clone(), remedy)).chain(self.obstacles.problems()).collect()
     }
 }
 
@@ -90,6 +87,6 @@ mod tests {
         let problems = Problems::default();
         problems.raise(Duration::ZERO, "over".to_owned(), "wait");
         (0..2).for_each(|_| problems.raise(ONE_TIME_PROBLEM_TTL, "present".to_owned(), "act"));
-        assert_eq!(problems.list(), [Problem { what: "present".to_owned(), remedy: "act".to_owned() }]);
+        assert_eq!(problems.list(), [problem("present".to_owned(), "act")]);
     }
 }

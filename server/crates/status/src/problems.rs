@@ -1,5 +1,6 @@
 //! Problems with their remedies, and those that a cluster's status reveals.
 
+pub use rondache_advice::AdvisedCommand;
 use rondache_vocabulary::sizes::human_size;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,8 @@ pub struct Problem {
     pub what: String,
     /// What to do.
     pub remedy: String,
+    /// The command that does what `remedy` says last.
+    pub command: Option<AdvisedCommand>,
 }
 
 /// A kind of data loss. The variant's name says what is counted.
@@ -66,7 +69,7 @@ impl DataLossCounts {
 
 /// Builds a `Problem` from its description and its remedy.
 pub fn problem(what: String, remedy: &str) -> Problem {
-    Problem { what, remedy: remedy.to_owned() }
+    Problem { what, remedy: remedy.to_owned(), command: None }
 }
 
 /// Returns the problems that the cluster's status shows, such as dead members, missing replicas and clock skew.
@@ -79,13 +82,13 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
         )];
     }
     if let Some(trouble) = status.unhealthy_reason() {
-        let remedy = match status.has_majority {
-            true => {
-                "stop no node; 'rondache status --wait' waits for the end. If nothing moves, a member is dead or full"
-            }
-            false => "start the dead members again, or repair the network; 'rondache forget' needs --force now",
-        };
-        problems.push(problem(trouble, remedy));
+        problems.push(match status.has_majority {
+            true => Problem {
+                command: Some(AdvisedCommand::AwaitHealth),
+                ..problem(trouble, "if nothing moves, a member is dead or full. Stop no node, and wait for the end")
+            },
+            false => problem(trouble, "start the dead members again, or repair the network"),
+        });
     }
     let known = || status.known_members().map(|(_, member)| member);
     if known().count() > 1 && known().filter(|member| member.weight > 0).count() <= status.replicas {
@@ -95,9 +98,11 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
     for member @ MemberStatus { state, lag_ms, .. } in known() {
         let name = status.unique_name(member);
         if *state == MemberState::Dead {
-            let remedy =
-                format!("start it again or repair its network; if it has ended for good: rondache forget {name}");
-            problems.push(problem(format!("{name} is dead, frozen or cut off"), &remedy));
+            problems.push(Problem {
+                what: format!("{name} is dead, frozen or cut off"),
+                remedy: "start it again or repair its network; only if it has ended for good, forget it".to_owned(),
+                command: Some(AdvisedCommand::Forget { members: vec![name.clone()], is_forced: !status.has_majority }),
+            });
         }
         if member.cluster_version_max < status.cluster_version {
             let what = format!("the program of {name} is too old for cluster version {}", status.cluster_version);

@@ -9,7 +9,7 @@ use super::problems::Problem;
 /// A member's traffic in the last seconds. It is part of each of its reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecentTraffic {
-    /// The interval that `commands`, `hits`, `misses` and `loads_saved` cover.
+    /// The interval that the counts cover.
     pub elapsed_ms: u64,
     /// Executed commands.
     pub commands: u64,
@@ -19,6 +19,8 @@ pub struct RecentTraffic {
     pub misses: u64,
     /// Loads from the origin that the shield has prevented.
     pub loads_saved: u64,
+    /// Evicted keys.
+    pub evictions: u64,
     /// The member's part of the loads a second at the peak of the largest coming avalanche. 0: it expects none.
     pub avalanche_loads_per_s: u64,
     /// The median and the 99th percentile of the commands' execution times. `None`: none was timed.

@@ -22,6 +22,10 @@ pub(super) struct TrafficPoint {
     p99_us: Option<f32>,
     loads: f32,
     loads_saved: f32,
+    evictions: f32,
+    used_bytes: u64,
+    /// `None` unless every member has a limit.
+    limit_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -62,6 +66,9 @@ impl History {
             p99_us: slowest(1),
             loads,
             loads_saved: rate(|it| it.loads_saved),
+            evictions: rate(|it| it.evictions),
+            used_bytes: pulses.iter().map(|it| it.observed.used_bytes).sum(),
+            limit_bytes: pulses.iter().map(|it| Some(it.observed.limit_bytes).filter(|bytes| *bytes > 0)).sum(),
         });
     }
 
@@ -103,9 +110,15 @@ fn describe_status_changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(
         _ => {}
     }
     let (was_moving, left) = (before.rebalancing.slots_left > 0, now.rebalancing.slots_left);
-    if !was_moving && left > 0 {
-        changes.push((Severity::Ok, format!("{} slots begin to move, or to get replicas.", format_count(left.into()))));
-    } else if was_moving && left == 0 {
+    // Compare the plans, because some slots have moved before the next status is seen.
+    let planned_before = |id| before.members.iter().find(|it| &it.id == id).map_or(0, |it| it.slots_planned);
+    let gained: u32 = now.members.iter().map(|it| it.slots_planned.saturating_sub(planned_before(&it.id))).sum();
+    if gained > 0 && before.members.iter().any(|it| it.slots_planned > 0) && !before.is_searching_for_cluster() {
+        changes.push((Severity::Ok, format!("{} slots change their owner.", format_count(gained.into()))));
+    } else if !was_moving && left > 0 {
+        changes.push((Severity::Ok, "Slots are being copied.".to_owned()));
+    }
+    if was_moving && left == 0 {
         changes.push((Severity::Ok, "All slots are in their places.".to_owned()));
     }
     let new = now.problems.iter().filter(|problem| !before.problems.contains(problem));

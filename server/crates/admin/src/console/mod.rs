@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use rondache_advice::{Advice, Severity};
+use rondache_advice::{Advice, AdvisedCommand, Severity};
 use rondache_node::{
     Node,
     state::survey::{GatheredDetails, may_read, may_read_slow_log},
@@ -163,7 +163,7 @@ fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value>
     }
     found
         .iter()
-        .map(|(Problem { what, remedy }, members)| json!({ "members": members, "what": what, "remedy": remedy }))
+        .map(|(it, members)| json!({ "members": members, "what": it.what, "remedy": it.remedy, "command": it.command }))
         .collect()
 }
 
@@ -184,23 +184,56 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
             "memory_bytes": member.memory_bytes, "memory_bytes_max": member.memory_bytes_max, "lag_ms": member.lag_ms,
         })
     });
-    let runs = status.ranges.chunk_by(|a, b| a.owner == b.owner);
-    let owners: Vec<_> = runs.map(|run| (run.iter().map(|range| range.len()).sum::<u32>(), run[0].owner)).collect();
     let moving = Some(status.rebalancing).filter(|moving| moving.slots_left > 0).map(|moving| {
         json!({ "slots_left": moving.slots_left, "slots_done": moving.slots_done, "seconds_left": moving.seconds_left() })
     });
-    Json(json!({
+    let mut overview = json!({
         "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
         "replicas": status.replicas, "health": { "level": level, "sentence": sentence }, "problems": problems,
         "growth": status.growth, "invalidators": invalidators,
-        "members": Vec::from_iter(members), "owners": owners, "moving": moving,
+        "members": Vec::from_iter(members), "moving": moving,
         "history": *history.points.lock(), "events": *history.events.lock(), "forecast": forecast,
-    }))
+    });
+    write_command_lines(&mut overview, &target_flags(node, &visitor));
+    Json(overview)
 }
 
-async fn serve_advice(State(console): State<Arc<Console>>, visitor: RequestUser) -> Json<Advice> {
-    Json(console.node.advise(&gather_member_details(&console.node).await, &visitor.user))
+async fn serve_advice(State(console): State<Arc<Console>>, visitor: RequestUser) -> Json<Value> {
+    let mut advice = json!(console.node.advise(&gather_member_details(&console.node).await, &visitor.user));
+    write_command_lines(&mut advice, &target_flags(&console.node, &visitor));
+    Json(advice)
+}
+
+/// The flags with which a tool reaches this node as the visitor. Files are those on the node's machine.
+fn target_flags(node: &Node, visitor: &RequestUser) -> Vec<String> {
+    let (status, settings) = (node.cluster_status(), node.settings.load());
+    let Some(me) = status.me() else { return Vec::new() };
+    let (addr, user, tls) = (me.named(me.addrs.client).to_string(), visitor.user.name(), &settings.tls);
+    let mut flags = vec!["--node", &addr];
+    if me.addrs.for_clients(false).is_none() {
+        flags.extend([
+            "--tls",
+            "--cacert",
+            if tls.ca_cert_file.is_empty() { &tls.cert_file } else { &tls.ca_cert_file },
+        ]);
+    }
+    if visitor.has_logged_in {
+        flags.extend(["--user", user, "--askpass"]);
+    }
+    flags.into_iter().map(str::to_owned).collect()
+}
+
+/// Replaces each advised command in a report by its line for a shell.
+fn write_command_lines(report: &mut Value, target: &[String]) {
+    if let Some(field) = report.get_mut("command") {
+        *field = json!(serde_json::from_value(field.take()).ok().map(|command: AdvisedCommand| command.line(target)));
+    }
+    match report {
+        Value::Array(parts) => parts.iter_mut().for_each(|part| write_command_lines(part, target)),
+        Value::Object(parts) => parts.values_mut().for_each(|part| write_command_lines(part, target)),
+        _ => {}
+    }
 }
 
 async fn serve_key_statistics(

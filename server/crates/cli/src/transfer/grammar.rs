@@ -110,6 +110,7 @@ fn parse_server_url(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<
             .or_else(|| Some(place.host.clone()).filter(|host| host.parse::<std::net::IpAddr>().is_err())),
     });
     Ok(Target {
+        login_flags: Vec::new(),
         node: Endpoint { port: place.port.or(Some(6379)), ..place }.to_string(),
         is_default: false,
         password: decoded(password).or_else(|| text("server-password").filter(|word| !word.is_empty())),

@@ -5,13 +5,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_config::shield::show_prefix;
+use rondache_advice::AdvisedCommand;
+use rondache_config::shield::{show_options, show_prefix};
 use rondache_peers::{catalog::Catalog, status};
 use rondache_status::{
     ClusterStatus, HitsAndMisses, KeysByDatabase, MemberState,
     problems::{Problem, problem},
 };
-use rondache_store::{DATABASES, SHARDS, databases::DbSize, shield::rules::Rule};
+use rondache_store::{
+    DATABASES, SHARDS,
+    databases::DbSize,
+    shield::rules::{Options, Rule},
+};
 use rondache_system::clock;
 
 use super::Node;
@@ -48,7 +53,7 @@ impl Node {
         if self.store.has_evicted_non_cache_data() && self.settings.load().keep.is_empty() {
             status.hints.push(problem(
                 "lists, streams or keys without a TTL have been evicted".to_owned(),
-                "if they are jobs or sessions, name their databases or prefixes in 'keep': CONFIG SET keep '8 session:'",
+                "if they are jobs or sessions, name their databases or prefixes in the setting 'keep'",
             ));
         }
         let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
@@ -118,8 +123,10 @@ impl Node {
 /// Returns a hint if a longer `WAIT` in the shield rule would avoid duplicate loads.
 fn longer_wait_hint(rule: &Rule) -> Option<Problem> {
     let (wait_ms, prefix) = (rule.advised_wait_ms(clock::unix_ms())?, show_prefix(&rule.prefix));
+    let options = show_options(&Options { wait_ms: Some(wait_ms), ..rule.options });
     Some(Problem {
         what: format!("loads of '{prefix}' take longer than clients wait by default, so several clients load one key"),
-        remedy: format!("if their timeouts and pools allow it, add WAIT {wait_ms}ms to the rule; SHIELD LIST shows it"),
+        remedy: format!("if their timeouts and pools allow it, add WAIT {wait_ms}ms to the rule"),
+        command: str::from_utf8(&rule.prefix).ok().map(|prefix| AdvisedCommand::call("SHIELD SET", prefix, &options)),
     })
 }

@@ -5,6 +5,7 @@
 
 use std::{
     collections::HashMap,
+    net::SocketAddr,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
@@ -14,7 +15,10 @@ use rondache_acl::{call::Call, user::User};
 use rondache_advice::{
     Advice, ClusterShape, Forecast, NodeObservation, ReportContext, suggests_other_than_cached_values,
 };
-use rondache_config::{settings::EvictionPolicy, shield};
+use rondache_config::{
+    settings::{EvictionPolicy, Settings},
+    shield,
+};
 use rondache_peers::{
     bus::{control::Control, links::ControlLinks},
     routing::Route,
@@ -286,6 +290,32 @@ impl Node {
         })
     }
 
+    /// The flags of one more node like this one, and in words what flags cannot say.
+    fn next_node(&self) -> (Vec<String>, String) {
+        let (settings, status) = (self.settings.load(), self.cluster_status());
+        let (seed, mut hint) = (rondache_peers::own_addrs(&settings).client, String::new());
+        let listen = if seed.ip().is_loopback() {
+            let port_max = status.members.iter().map(|member| member.addrs.client.port()).fold(seed.port(), u16::max);
+            SocketAddr::new(seed.ip(), port_max.saturating_add(1)).to_string()
+        } else {
+            hint += " Start it on a machine of its own.";
+            format!("{}:{}", if seed.is_ipv4() { "0.0.0.0" } else { "[::]" }, seed.port())
+        };
+        if !settings.cluster.secret.is_empty() {
+            hint += " It needs the cluster's secret in RONDACHE_CLUSTER_SECRET.";
+        }
+        if !settings.tls.listen.is_empty() {
+            hint += " Add your flags for TLS.";
+        }
+        let flags =
+            format!("--listen {listen} --join {seed} --maxmemory {}mb", settings.maxmemory_bytes.div_ceil(1 << 20));
+        let mut flags = Vec::from_iter(flags.split(' ').map(str::to_owned));
+        if settings.cluster.name != Settings::default().cluster.name {
+            flags.extend(["--cluster-name".to_owned(), settings.cluster.name.clone()]);
+        }
+        (flags, hint)
+    }
+
     /// Computes the report of `rondache advise` for the whole cluster. It shows only key names that `user` may read.
     pub fn advise(&self, gathered: &GatheredDetails, user: &User) -> Advice {
         let settings = self.settings.load();
@@ -295,6 +325,7 @@ impl Node {
         let exceptions = named.find(" except ").map_or("", |at| &named[at..]);
         let exempt = settings.ttl_jitter_keys.iter().filter(|rule| rule.options.jitter_percent == 0);
         let kept = settings.keep.prefixes.iter().map(String::as_bytes);
+        let (join_flags, join_hint) = self.next_node();
         let reader = ReportContext {
             may_see: &|name| may_read(user, None, name.as_bytes()),
             rules: &settings.shield,
@@ -304,7 +335,8 @@ impl Node {
             exempt_prefixes: exempt.map(|rule| &*rule.prefix).chain(kept).collect(),
             jitter_exceptions: may_read(user, None, b"*").then(|| exceptions.to_owned()),
             now_ms: clock::unix_ms(),
-            seed: rondache_peers::own_addrs(&settings).client.to_string(),
+            join_flags,
+            join_hint: &join_hint,
         };
         advice.add_families_and_advice(gathered.members.iter().flat_map(|member| &member.families), &reader);
         advice.forecast = Forecast::new(gathered.members.iter().flat_map(|member| &member.expirations), &reader);

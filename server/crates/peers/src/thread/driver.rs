@@ -470,7 +470,7 @@ impl Driver {
     /// Why a second node would break this node's clients. Also raises that as a problem, until the node asks again.
     fn reason_to_stay_alone(&mut self) -> Option<String> {
         let problems = Some(&self.ends.problems).filter(|_| self.membership.view().quorum_population() == 1)?;
-        let Problem { what, remedy } = problems.obstacles.reason_to_wait(self.membership.me().addrs.client)?;
+        let Problem { what, remedy, .. } = problems.obstacles.reason_to_wait(self.membership.me().addrs.client)?;
         problems.raise(SEED_RETRY_BACKOFF_MAX * 3 / 2, what.clone(), &remedy);
         Some(format!("{what}; {remedy}"))
     }

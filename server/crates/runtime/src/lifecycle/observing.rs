@@ -70,8 +70,8 @@ struct ConsoleStatsCollector {
 /// The node's counters at a moment.
 struct Counters {
     at: Instant,
-    /// Commands, hits, misses, and loads from the origin that the shield has prevented.
-    counts: [u64; 4],
+    /// Commands, hits, misses, loads from the origin that the shield has prevented, and evictions.
+    counts: [u64; 5],
     times: Distribution,
 }
 
@@ -79,18 +79,28 @@ impl Counters {
     fn of(node: &Node) -> Self {
         let (reads, now_ms) = (node.hits_and_misses(), clock::unix_ms());
         let saved = node.settings.load().shield.iter().map(|rule| rule.report(now_ms).saved).sum();
-        let counts = [node.stats.sum(|worker| worker.executed.get()), reads.hits, reads.misses, saved];
+        let evictions = node.stats.sum(|worker| worker.evicted.get());
+        let counts = [node.stats.sum(|worker| worker.executed.get()), reads.hits, reads.misses, saved, evictions];
         Self { at: Instant::now(), counts, times: node.stats.latency_of_commands(0..table::command_counter_count()) }
     }
 
     fn traffic_since(&self, before: &Self) -> RecentTraffic {
-        let [commands, hits, misses, loads_saved] =
+        let [commands, hits, misses, loads_saved, evictions] =
             std::array::from_fn(|at| self.counts[at].saturating_sub(before.counts[at]));
         let times = self.times.since(&before.times);
         let latency_ns =
             (times.count() > 0).then(|| [50.0, 99.0].map(|rank| (times.percentile_us(rank) * 1000.0) as u64));
         let elapsed_ms = (self.at - before.at).as_millis() as u64;
-        RecentTraffic { elapsed_ms, commands, hits, misses, loads_saved, latency_ns, ..RecentTraffic::default() }
+        RecentTraffic {
+            elapsed_ms,
+            commands,
+            hits,
+            misses,
+            loads_saved,
+            evictions,
+            latency_ns,
+            ..RecentTraffic::default()
+        }
     }
 }
 

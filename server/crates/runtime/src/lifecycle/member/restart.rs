@@ -34,8 +34,7 @@ const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
 /// wait for members is reported as a problem.
 const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
-const REFUSED_SNAPSHOT_HINT: &str =
-    "if you want its keys, use 'rondache import'; the snapshot of a stop is kept as *.unused.rdb";
+const REFUSED_SNAPSHOT_HINT: &str = "expect more loads, and check your queues. Its values may be outdated; the snapshot of a stop is kept as *.unused.rdb";
 
 /// The state of a node from its start until every slot has an owner, including the loading of its snapshot.
 #[derive(Debug)]
@@ -180,7 +179,7 @@ impl Coordination {
             node.cluster.problems.raise(
                 SNAPSHOT_OFFER_INTERVAL,
                 format!("requests wait for {} more nodes, which may have keys from before the restart", awaited.len()),
-                "start these nodes; the cluster goes on without them after restore-wait, or after 'rondache forget --force'",
+                "start these nodes; the cluster goes on without them after restore-wait, or when they are forgotten",
             );
         }
         waited >= patience

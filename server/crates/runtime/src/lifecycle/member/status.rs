@@ -105,7 +105,7 @@ impl StatusPublisher {
             node.cluster.problems.raise(
                 problems::ONGOING_PROBLEM_TTL,
                 "after a freeze, slots wait for other members, and their commands fail".to_owned(),
-                "start those members or repair their network; if they have ended for good: rondache forget",
+                "start those members or repair their network; if they have ended for good, forget them",
             );
         }
         let status = self.build_status(node, view, (replication, reports), cluster_id);
