@@ -41,6 +41,7 @@ FEATURES = [
     ("EVAL", [], "EVAL return(redis.call('GET',KEYS[1])) 1 page:{{a}}{}"),
     ("SET with a TTL", [], SET + " EX 9999"),
     ("GET under a rule", ["SHIELD SET page:"], GET),
+    ("SET under a rule", [], SET + " EX 9999"),
     ("GET as a restricted user", ["SHIELD DEL page:", "ACL SETUSER app on >p ~page:* +@read", "AUTH app p"], GET),
 ]
 TYPES = {

@@ -60,7 +60,7 @@ fn page_table_reading_users(cache: &Cache, users: &VersionTable) -> Table<u64, u
 }
 
 /// Requests each key in a task of its own.
-fn spawn_gets<E: Send + Sync + 'static>(
+fn spawn_gets<E: std::fmt::Debug + Send + Sync + 'static>(
     table: &Table<u64, u64, E>,
     keys: impl IntoIterator<Item = u64>,
 ) -> JoinSet<Option<u64>> {
@@ -207,7 +207,7 @@ async fn batches_load_each_key_once() {
     let (first, second) = tokio::join!(one.get_many(&[1, 2, 1, 3]), other.get_many(&[4, 3, 2, 5]));
     assert_eq!(first.unwrap(), [Some(1), Some(4), Some(1), None]);
     assert_eq!(second.unwrap(), [Some(16), None, Some(4), Some(25)]);
-    assert_eq!(one.get_many(&[]).await.unwrap(), []);
+    assert_eq!(one.get_many(&[0_u64; 0]).await.unwrap(), []);
     assert_eq!(*batches.lock(), [vec![1, 2, 3], vec![4, 5]]);
 }
 

@@ -1,9 +1,10 @@
 /*
  * The global table `sandbox`, and the functions that the changes in lua.patch call.
  *
- *   sandbox.seal(table [, is_sealed])   makes a table readonly, or writable again, and returns it
+ *   sandbox.seal(table)                 makes a table readonly, and returns it
  *   sandbox.pcall(f, ...)               pcall as in Redis: an error {err = text} becomes its text
  *   sandbox.raising(f)                  wraps a function of the host, so that it can raise any value
+ *   sandbox.runner(globals, handler)    returns run(script, keys, args): an xpcall with KEYS and ARGV in the sealed globals
  */
 
 #include <stdint.h>
@@ -53,7 +54,7 @@ int sandbox_gc (lua_State *L, int what, int data) {
 
 static int seal (lua_State *L) {
   luaL_checktype(L, 1, LUA_TTABLE);
-  hvalue(L->base)->sealed = lua_isnone(L, 2) || lua_toboolean(L, 2);
+  hvalue(L->base)->sealed = 1;
   lua_settop(L, 1);
   return 1;
 }
@@ -99,8 +100,46 @@ static int raising (lua_State *L) {
   return 1;
 }
 
+/* The upvalues of `run`. */
+enum { GLOBALS = 1, HANDLER, KEYS_NAME, ARGV_NAME };
+
+/* Sets KEYS and ARGV to the values 2 and 3 of the stack. If memory runs out, the host drops the interpreter. */
+static void set_arguments (lua_State *L) {
+  Table *globals = (Table *)lua_topointer(L, lua_upvalueindex(GLOBALS));
+  globals->sealed = 0;
+  for (int nth = 0; nth < 2; nth++) {
+    lua_pushvalue(L, lua_upvalueindex(KEYS_NAME + nth));
+    lua_pushvalue(L, 2 + nth);
+    lua_rawset(L, lua_upvalueindex(GLOBALS));
+  }
+  globals->sealed = 1;
+}
+
+static int run (lua_State *L) {
+  set_arguments(L);
+  /* Leaves nil in the place of both tables. */
+  lua_settop(L, 1);
+  lua_settop(L, 3);
+  lua_pushvalue(L, lua_upvalueindex(HANDLER));
+  lua_pushvalue(L, 1);
+  lua_pushboolean(L, lua_pcall(L, 0, 1, 4) == 0);
+  lua_replace(L, 4);
+  set_arguments(L);
+  return 2;
+}
+
+static int runner (lua_State *L) {
+  lua_settop(L, HANDLER);
+  lua_pushliteral(L, "KEYS");
+  lua_pushliteral(L, "ARGV");
+  lua_pushcclosure(L, run, ARGV_NAME);
+  return 1;
+}
+
 void sandbox_open (lua_State *L) {
-  static const luaL_Reg functions[] = {{"seal", seal}, {"pcall", pcall}, {"raising", raising}, {NULL, NULL}};
+  static const luaL_Reg functions[] = {
+    {"seal", seal}, {"pcall", pcall}, {"raising", raising}, {"runner", runner}, {NULL, NULL},
+  };
   luaL_register(L, "sandbox", functions);
   lua_pop(L, 1);
 }

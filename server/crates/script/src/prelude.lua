@@ -58,22 +58,11 @@ seal(strict(loading_redis))
 local loading = strict{redis = loading_redis, server = loading_redis, valkey = loading_redis}
 local function_meta = {__index = globals, __metatable = seal{}}
 
-local function set_arguments(keys, args)
-  seal(globals, false)
-  globals.KEYS, globals.ARGV = keys, args
-  seal(globals)
-end
-
 return {
   eval_globals = globals,
   function_globals = seal(setmetatable({}, function_meta)),
   -- Each of these returns whether the code has succeeded, and its result or its error.
-  run = function(script, keys, args)
-    set_arguments(keys, args)
-    local ok, result = xpcall(script, located)
-    set_arguments(nil, nil)
-    return ok, result
-  end,
+  run = sandbox.runner(globals, located),
   run_function = function(run, keys, args)
     return xpcall(function() return (run(keys, args)) end, located)
   end,

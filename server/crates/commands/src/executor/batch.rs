@@ -320,11 +320,11 @@ impl Batch {
         }
         let pinned = crossbeam_epoch::pin();
         for request in &self.requests {
-            if request.key_index != 0 {
+            if request.key_index != 0 && is_worth_prefetching(executor, request.slot) {
                 executor.node.store.prefetch_entry(request.hash, usize::from(request.slot) % SHARDS, &pinned);
             }
         }
-        for key in self.keys.iter().take(PREFETCHED_KEYS_MAX) {
+        for key in self.keys.iter().take(PREFETCHED_KEYS_MAX).filter(|key| is_worth_prefetching(executor, key.slot)) {
             executor.node.store.prefetch_entry(key.hash, usize::from(key.slot) % SHARDS, &pinned);
         }
     }
@@ -496,24 +496,47 @@ fn resolve_and_prefetch(
     if key_index > 0 && args.len() > key_index as usize {
         let key = executor.ks.key(args.get(key_index as usize));
         (parsed.key_index, parsed.hash, parsed.slot) = (key_index as u16, key.hash, key.slot);
-        executor.node.store.prefetch_bucket(&key);
-        if command.spec.flags.contains(Flags::WRITE) {
-            executor.node.store.prefetch_slot(key.slot);
+        if is_worth_prefetching(executor, key.slot) {
+            executor.node.store.prefetch_bucket(&key);
+            if command.spec.flags.contains(Flags::WRITE) {
+                executor.node.store.prefetch_slot(key.slot);
+            }
         }
         if !command.spec.single_key && command.spec.has_fixed_key_positions() && args.len() <= PREFETCH_ARGS_MAX {
             parsed.keys_from = keys.len() as u32;
-            hash_and_prefetch_keys(executor, command.spec, args, keys);
+            let first = HashedKey { index: key_index as usize, hash: key.hash, slot: key.slot };
+            hash_and_prefetch_keys(executor, command.spec, args, first, keys);
             parsed.keys_to = keys.len() as u32;
         }
     }
 }
 
+/// A prefetch waits for the translation of its address, which is wasted on a request for another node.
+#[inline]
+fn is_worth_prefetching(executor: &Executor<'_, '_>, slot: u16) -> bool {
+    let conditions = &executor.conditions;
+    !conditions.is_clustered
+        || conditions.caller.is_node()
+        || conditions.caller.is_redirected()
+        || executor.node.cluster.routing.is_mine(slot)
+}
+
 /// Hashes all keys of a command with several consecutive keys, and prefetches their buckets.
-fn hash_and_prefetch_keys(executor: &Executor<'_, '_>, spec: &CommandSpec, args: &Args<'_>, keys: &mut Vec<HashedKey>) {
+fn hash_and_prefetch_keys(
+    executor: &Executor<'_, '_>,
+    spec: &CommandSpec,
+    args: &Args<'_>,
+    first: HashedKey,
+    keys: &mut Vec<HashedKey>,
+) {
     let store = &executor.node.store;
     for index in spec.legacy_keys.indexes(args.len()) {
+        if index == first.index {
+            keys.push(first);
+            continue;
+        }
         let key = executor.ks.key(args.get(index));
-        if keys.len() < PREFETCHED_KEYS_MAX {
+        if keys.len() < PREFETCHED_KEYS_MAX && is_worth_prefetching(executor, key.slot) {
             store.prefetch_bucket(&key);
         }
         keys.push(HashedKey { index, hash: key.hash, slot: key.slot });

@@ -751,7 +751,7 @@ impl<'e, 's> Executor<'e, 's> {
     /// Locks the shards of the command's keys, if it has any.
     #[inline(always)]
     fn lock_keys(&mut self, spec: &'static CommandSpec, planned: &PreparedCommand<'_>) -> Result<(), Busy> {
-        if spec.single_key
+        if (spec.single_key || planned.hashed.all.len() == 1)
             && let Some(first) = &planned.hashed.first
         {
             return self.ks.lock(ShardsToLock::One(usize::from(first.slot) % SHARDS));

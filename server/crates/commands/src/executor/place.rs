@@ -54,7 +54,8 @@ impl Executor<'_, '_> {
         planned: &PreparedCommand<'_>,
         reads_replica: bool,
     ) -> Result<ExecutionTarget, CommandError> {
-        if spec.single_key
+        // Most parts of a split MGET have one key.
+        if (spec.single_key || planned.hashed.all.len() == 1)
             && let Some(first) = &planned.hashed.first
             && spec.group != Group::PubSub
         {
@@ -95,7 +96,17 @@ impl Executor<'_, '_> {
             return Ok(place);
         }
         let mut runs_here = true;
-        match slots_of(db, spec, args, |slot| runs_here &= self.can_run_slot_here(slot, reads_replica)) {
+        let mut visit = |slot| runs_here &= self.can_run_slot_here(slot, reads_replica);
+        let mut slots = Slots::None;
+        if planned.hashed.all.is_empty() || spec.group == Group::PubSub {
+            slots = slots_of(db, spec, args, visit);
+        } else {
+            for key in planned.hashed.all {
+                visit(key.slot);
+                slots.add(key.slot);
+            }
+        }
+        match slots {
             Slots::None => Ok(ExecutionTarget::Here),
             Slots::One(_) if runs_here => Ok(ExecutionTarget::Here),
             Slots::One(slot) => Ok(ExecutionTarget::Owner(slot)),

@@ -45,6 +45,7 @@ use rondache_store::{
     keyspace::{Busy, ShardsToLock},
     util::number,
 };
+use smallvec::SmallVec;
 
 use crate::handlers::{
     ctx::{Command, Ctx},
@@ -96,7 +97,7 @@ struct ScriptRun<'r, 'c, 's> {
     /// In a cluster: the slot whose keys the script may use.
     slot: Option<u16>,
     /// The shards of the declared keys, sorted.
-    declared: Vec<usize>,
+    declared: SmallVec<[usize; 8]>,
     /// Whether the script has called a command.
     has_called: bool,
     has_written: bool,
@@ -331,7 +332,7 @@ fn run_script(
     callee.check_flags(ctx)?;
     let database = ctx.ks.database();
     let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
-    let mut declared: Vec<usize> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
+    let mut declared: SmallVec<[_; 8]> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
     declared.sort_unstable();
     // A transaction that began before the last other member left has locked only the declared keys.
     let is_clustered =
@@ -519,7 +520,8 @@ impl ScriptRun<'_, '_, '_> {
         }
         let is_full = || {
             self.ctx.node.memory.is_exhausted()
-                || self.slot.is_some_and(|slot| self.ctx.ks.has_replica_out_of_memory(slot))
+                || self.ctx.node.memory.has_replica_out_of_memory()
+                    && self.slot.is_some_and(|slot| self.ctx.ks.has_replica_out_of_memory(slot))
         };
         if flags.contains(Flags::DENYOOM) && !self.allows_oom && !self.has_written && is_full() {
             return Err((Some(counted), CommandError::OutOfMemory));
