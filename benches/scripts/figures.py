@@ -325,7 +325,7 @@ def chart(tables):
                 y, width = y + 20, round(440 * figure / max(figures))
                 shapes += [
                     f'<text x="16" y="{y}">{server}</text>',
-                    f'<rect x="110" y="{y - 12}" width="{width}" height="15" fill="{"#1f6feb" if server == "Rondache" else "#afb8c1"}"/>',
+                    f'<rect x="110" y="{y - 12}" width="{width}" height="15" fill="{"#0072b2" if server == "Rondache" else "#afb8c1"}"/>',
                     f'<text x="{118 + width}" y="{y}">{shown(figure)} {unit}</text>',
                 ]
     size = f'width="640" height="{y + 20}"'

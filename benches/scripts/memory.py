@@ -132,7 +132,7 @@ def draw(bars):
         y = 64 + 40 * index
         parts += [
             f'<text x="250" y="{y + 18}" text-anchor="end">{title}</text>',
-            f'<rect x="260" y="{y}" width="{ratio * unit:.0f}" height="18" fill="#2f7ed8"/>',
+            f'<rect x="260" y="{y}" width="{ratio * unit:.0f}" height="18" fill="#0072b2"/>',
             f'<rect x="260" y="{y + 20}" width="{unit:.0f}" height="8" fill="#999"/>',
             f'<text x="{266 + ratio * unit:.0f}" y="{y + 14}" font-weight="bold">{ratio:.1f} ×</text>',
         ]
@@ -140,7 +140,7 @@ def draw(bars):
     svg = f"""<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 720 {height}" font-family="sans-serif" font-size="14" fill="#222">
 <rect width="720" height="{height}" fill="#fff"/>
 <text x="16" y="28" font-size="17" font-weight="bold">Keys that fit into 100 MB</text>
-<rect x="260" y="38" width="12" height="12" fill="#2f7ed8"/><text x="278" y="49">Rondache</text>
+<rect x="260" y="38" width="12" height="12" fill="#0072b2"/><text x="278" y="49">Rondache</text>
 <rect x="370" y="38" width="12" height="12" fill="#999"/><text x="388" y="49">Valkey with jemalloc</text>
 """
     (pathlib.Path(__file__).resolve().parents[2] / "docs" / "memory.svg").write_text(svg + "\n".join(parts) + "\n</svg>\n")

@@ -23,7 +23,7 @@ These are all {count} commands, as `COMMAND DOCS` and `COMMAND INFO` describe th
 The last column has the categories for [ACL rules](security.md#users).
 
 [Compatibility](compatibility.md#what-differs-from-a-single-redis) says what differs from Redis, above all for commands with several keys.
-[The shield](shield.md) explains `SHIELD`, `FETCH`, `FILL`, `RELEASE` and `INVALIDATE`.
+[The shield](shield-reference.md) explains `SHIELD`, `FETCH`, `FILL`, `RELEASE` and `INVALIDATE`.
 
 """
 

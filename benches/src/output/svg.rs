@@ -2,9 +2,9 @@
 
 use plotters::prelude::*;
 
-/// Colours that can also be distinguished without colour vision (Okabe and Ito's set).
+/// Colours that can also be distinguished without colour vision (Okabe and Ito's set). The first is Rondache's.
 const COLOURS: [RGBColor; 5] =
-    [RGBColor(213, 94, 0), RGBColor(0, 114, 178), RGBColor(0, 158, 115), RGBColor(204, 121, 167), RGBColor(85, 85, 85)];
+    [RGBColor(0, 114, 178), RGBColor(213, 94, 0), RGBColor(0, 158, 115), RGBColor(204, 121, 167), RGBColor(85, 85, 85)];
 
 /// One line.
 #[derive(Debug, Clone, PartialEq)]
@@ -60,7 +60,8 @@ impl Plot {
             .y_desc(&self.y_label)
             .draw()?;
         for (series, colour) in self.series.iter().zip(COLOURS.iter().cycle()) {
-            let style = colour.stroke_width(2);
+            // The first line is wider, so that a later one with the same values does not hide it.
+            let style = colour.stroke_width(if *colour == COLOURS[0] { 6 } else { 2 });
             let line = chart.draw_series(LineSeries::new(series.points.iter().copied(), style))?;
             line.label(&series.label).legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], style));
         }
