@@ -3,7 +3,6 @@
 use std::{
     io::{Read, Write},
     net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
-    process::Command,
     sync::{Arc, Mutex, mpsc},
     thread,
     time::{Duration, Instant},
@@ -11,8 +10,7 @@ use std::{
 
 use rondache_test_kit::{
     ports,
-    process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
-    programs,
+    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
     wire::Wire,
 };
 

@@ -151,10 +151,10 @@ fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
     let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(watched.as_bytes()));
     for (between, outcome) in [("EXISTS", "*1|+OK|"), ("DEL", "*-1|")] {
         cluster.set_route(0, slot, Route::Parked);
-        client.send(&format!("WATCH {watched}|RPUSH {marker} sent"));
+        client.send(&format!("RPUSH {marker} sent|WATCH {watched}"));
         other.query_text(&format!("BLPOP {marker} 0"));
         cluster.assign_slot(slot, 0);
-        client.expect("+OK|:1|");
+        client.expect(":1|+OK|");
         other.query_text(&format!("{between} {watched}"));
         client.assert_reply(&format!("MULTI|SET {watched} 1|EXEC"), &format!("+OK|+QUEUED|{outcome}"));
     }

@@ -214,9 +214,10 @@ impl Node {
         let ((second, noted, calls), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
         if std::mem::replace(second, now_s) != now_s {
             noted.clear();
+            *calls = 0;
         }
         let hash = xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), (db << 8 | cause as usize) as u64);
-        // The first calls all count, so that a short burst tells an application from a person.
+        // The first calls of each second all count, so that a short burst tells an application from a person.
         *calls = calls.saturating_add((cause != ObstacleCause::Isolation).into());
         let counts = cause != ObstacleCause::Isolation && *calls <= APPLICATION_CALLS_MIN;
         if noted.contains(&hash) && !counts || noted.len() == REPORTS_PER_SECOND_MAX {
