@@ -9,6 +9,9 @@ def stamp(call, tag, ttl):
     key = f"tag:{tag}"
     for options in [], ["LEASE", 0], ["LEASE", 0]:
         value, token, left_ms = call("FETCH", key, "WAIT", 0, *options)
+        if value and token and options:
+            call("RELEASE", key, token)  # Another client has just made it.
+            return value
         if token and call("FILL", key, token, new := secrets.token_hex(8).encode(), "EX", 2 * ttl):
             return new
         if value and not token:

@@ -126,7 +126,7 @@ async fn check_table(
     );
     let Some([quoted, oid, version, is_partitioned, has_key]) = primary.query(&sql).await?.pop() else {
         let sql = format!(
-            "SELECT  || oid::regclass ||  FROM pg_class
+            "SELECT quote_literal(oid::regclass) FROM pg_class
              WHERE relkind IN ('r', 'p') AND lower(relname) = lower(btrim(split_part({literal}, '.', -1), '\"'))"
         );
         let similar = primary.query::<1>(&sql).await?.into_flattened().join(" or ");

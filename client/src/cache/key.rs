@@ -7,6 +7,7 @@ use std::fmt::{Display, Write};
 /// The compiler infers `PARTS`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the key of a table",
+    note = "if that is not your key's type, check that the loader returns `Ok(value)`",
     note = "implement `Display` for it, or use a tuple of types that have `Display`"
 )]
 pub trait TableKey<const PARTS: usize> {

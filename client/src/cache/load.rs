@@ -44,6 +44,8 @@ const TTL_JITTER_MAX: f64 = 0.1;
 /// A process waits at least this long for another process's load. Then it may take over the lease and load the value
 /// itself. This holds even if the nodes' `LEASE` is shorter.
 const LEASE_MIN: Duration = Duration::from_secs(5);
+/// After this many changes of its tags, a job no longer waits for other processes.
+const STAMP_CHANGES_MAX: usize = 2;
 /// The longest interval between two polls for a value that another process is loading.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 /// How long this process keeps a value that it could not store in the nodes. The time is short, because no other
@@ -137,6 +139,8 @@ pub(super) struct LoadJob<K, V, E> {
     pub(super) stored: Option<Bytes>,
     /// Whether the job waits while another client holds the lease. If not, it loads without a lease.
     pub(super) may_wait: bool,
+    /// The different digests of its stamps that the job has seen while it waited.
+    pub(super) seen_stamps: Vec<u64>,
 }
 
 /// A key's lease token, the digest of its stamps, and the values that other table versions have stored in that key.
@@ -281,7 +285,11 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         }
         let Some(stamps) = stamps else { return NextJobStep::Load(Err(Failure::Refused)) };
         let (store, name) = (&self.cache.store, job.flight.name.clone());
-        let (renews, lease) = (job.stored.is_some(), LEASE_MIN.max(self.settings.load_timeout / 2));
+        // If tags change faster than loads end, no process can use another's value, and they would load in turn.
+        let is_in_vain = job.seen_stamps.len() > STAMP_CHANGES_MAX;
+        job.seen_stamps.extend((!is_in_vain && !job.seen_stamps.contains(&stamps)).then_some(stamps));
+        let lease = if is_in_vain { Duration::ZERO } else { LEASE_MIN.max(self.settings.load_timeout / 2) };
+        let renews = job.stored.is_some();
         let Fetched { value, ttl_ms, token } = match store.fetch(&name, renews, lease).await {
             Ok(fetched) => fetched,
             Err(failure) => return NextJobStep::Load(Err(failure)),

@@ -13,14 +13,15 @@ use std::{
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::store::{Fetched, Store};
+use super::store::{Fetched, Release, Store, Token};
 use crate::join::{join_all, join_in_chunks};
 
 /// The most tags of a value. Each costs every hit one more read.
 pub(super) const TAGS_MAX: usize = 8;
 
-/// How often a load tries to read or make a stamp that others make or delete at the same time.
-const ATTEMPTS_MAX: u32 = 5;
+/// How often a load tries to make a stamp, and its longest pause while a rule's `LOADS` allows no lease.
+const ATTEMPTS_MAX: u32 = 200;
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Combines stamps, in any order. `None`: one is missing. Never 0, which stands for a table without tags.
 pub(super) fn digest<'a>(mut stamps: impl Iterator<Item = Option<&'a Bytes>>) -> Option<u64> {
@@ -47,8 +48,14 @@ async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Option<By
         // Making a stamp takes no time, so take another client's lease over instead of waiting for it.
         let lease = if attempt == 0 { Duration::from_secs(60) } else { Duration::ZERO };
         match store.fetch(tag, false, lease).await.ok()? {
+            // Another client has just made the stamp.
+            Fetched { value: Some(stamp), token: Some(token), .. } if attempt > 0 => {
+                store.release(tag, &token, Release::Unused).await;
+                return Some(stamp);
+            }
             // A token beside a stamp says that the stamp was made within the `LAG` after a change.
             Fetched { token: Some(token), .. } => {
+                let token = if token == Token::Unchecked { Token::IfMissing } else { token };
                 // The system seeds `RandomState`, so processes that start alike still make different stamps.
                 let stamp = Bytes::from(format!("{:016x}", RandomState::new().hash_one(tag)));
                 if store.fill(tag, &token, stamp.clone(), 2 * life_ms).await.ok()? {
@@ -62,6 +69,7 @@ async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Option<By
                 }
                 return Some(stamp);
             }
+            _ if attempt > 0 => tokio::time::sleep(PAUSE_MAX.mul_f64(fastrand::f64())).await,
             _ => {}
         }
     }

@@ -7,9 +7,10 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use rondache_protocol::resp::decoder::ReplyLimits;
+use tokio::sync::watch;
 
 use crate::{
-    error::{ConfigError, LinkError},
+    error::{ConfigError, LinkError, ServerError},
     local::LocalExecutor,
     policy::{HedgeConfig, ReadPolicy},
 };
@@ -82,6 +83,8 @@ pub(crate) struct LinkConfig {
     pub(crate) observers: Vec<Arc<dyn ConnectionObserver>>,
     /// Whether replicas may serve reads. Then READONLY is sent on each new connection.
     pub(crate) reads_replicas: bool,
+    /// The last address whose server has said that it is a replica. All connections of a client share it.
+    pub(crate) demoted: watch::Sender<Option<(Arc<str>, ServerError)>>,
 }
 
 impl Default for Config {
@@ -112,6 +115,7 @@ impl Default for LinkConfig {
             password: None,
             credentials: None,
             cluster_id: Arc::default(),
+            demoted: watch::Sender::default(),
             db: 0,
             name: None,
             tls: false,

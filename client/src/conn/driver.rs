@@ -11,6 +11,7 @@ use std::{
 use rondache_protocol::resp::{decoder::ReplyDecoder, value::Value};
 use tokio::{
     io::ReadBuf,
+    sync::watch,
     time::{Sleep, sleep_until},
 };
 
@@ -145,6 +146,8 @@ struct SocketLoop<'a, S> {
     /// Set when the server has said that it is a replica. Its name may lead to the new primary by now. So the
     /// connection sends nothing more, and ends after its last reply.
     read_only: Option<ServerError>,
+    /// Tells of that reply on other connections. One that only reads would never get it, and would read old values.
+    demoted: watch::Receiver<Option<(Arc<str>, ServerError)>>,
     /// Whether this task has already yielded before the next write. It yields once, so that other tasks can add their
     /// requests to that write.
     has_yielded_before_write: bool,
@@ -184,6 +187,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             wakers: Vec::new(),
             got_reply: false,
             read_only: None,
+            demoted: shared.link.demoted.subscribe(),
             has_yielded_before_write: false,
             timer: Box::pin(sleep_until(check_at.into())),
             timer_at: check_at,
@@ -240,8 +244,9 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                     self.dispatch_push_message(&message);
                 }
                 Some(value) => {
-                    if let Some(text) = value.as_error().filter(|text| text.starts_with(b"READONLY")) {
-                        self.read_only = Some(ServerError::parse(text));
+                    if let Some(text) = value.as_error().filter(|text| text.starts_with(b"READONLY")) && self.read_only.is_none() {
+                        let error = self.read_only.insert(ServerError::parse(text)).clone();
+                        self.shared.link.demoted.send_replace(Some((self.shared.name.clone(), error)));
                     }
                     self.replies.push(value);
                 }
@@ -319,6 +324,12 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             queue.mark_output_written();
             self.earliest = queue.earliest_deadline();
             self.closed = matches!(queue.status, Status::Closed);
+            if self.demoted.has_changed().unwrap_or(false)
+                && let Some((name, error)) = &*self.demoted.borrow_and_update()
+                && *name == self.shared.name
+            {
+                self.read_only = Some(error.clone());
+            }
             if let Some(error) = self.read_only.take_if(|_| !queue.awaits_reply(self.written)) {
                 return Err(LinkError::Refused(error));
             }

@@ -40,6 +40,36 @@ async fn processes_do_not_fail_in_turn() {
 }
 
 #[tokio::test]
+async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
+    for changing in ["row:7", "tag:all"] {
+        let (node, mut calls) = (TestNode::start(), JoinSet::new());
+        let origin = Arc::new((node.client().await, AtomicU64::new(0), AtomicU64::new(0)));
+        for _ in 0..12 {
+            let table = cache_with_own_client(node.client_builder()).await.table("row", TTL).tags(|_| ["all"]);
+            let rows: Table<u64, u64> = table.loader_with(origin.clone(), move |origin, _| async move {
+                let (writer, begun, ended) = &*origin;
+                begun.fetch_add(1, SeqCst);
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                writer.del(changing).await?;
+                Ok(begun.load(SeqCst) - ended.fetch_add(1, SeqCst))
+            });
+            calls.spawn(async move { rows.get(&7).await.unwrap() });
+        }
+        let at_once = calls.join_all().await;
+        assert!(at_once.iter().any(|loads| *loads > 2), "{changing}: {at_once:?}");
+    }
+}
+
+#[tokio::test]
+async fn limit_on_loads_delays_stamps_but_loses_none() {
+    let (node, admin, _) = start_node_with_proxy().await;
+    run_command(&admin, "SHIELD SET tag: LOADS 2").await;
+    let (cache, keys) = (cache_with_own_client(node.client_builder()).await, Vec::from_iter(0..30));
+    let pages = with_counting_loader(cache.table("page", TTL).tags(|id| [format!("post:{id}"), "theme".into()]));
+    assert_eq!(pages.get_many(&keys).await.unwrap(), pages.get_many(&keys).await.unwrap());
+}
+
+#[tokio::test]
 async fn stall_of_the_service_causes_no_loads() {
     let (node, keys) = (TestNode::start(), Vec::from_iter(0..200));
     let cache =

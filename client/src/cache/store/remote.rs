@@ -93,9 +93,9 @@ impl RemoteStore {
             Token::Lease(token) => key_command("FILL", name, Purpose::Table).arg(token),
             // Without a lease, nothing stops a delayed SET from bringing an old value back. So use
             // `Purpose::Application`, whose retry rules are stricter.
-            Token::Unchecked => key_command("SET", name, Purpose::Application),
+            Token::Unchecked | Token::IfMissing => key_command("SET", name, Purpose::Application),
         };
-        self.run_with_breaker(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms))).await
+        self.run_with_breaker(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms).flag("NX", *token == Token::IfMissing))).await
     }
 
     pub(super) async fn release(&self, name: &Bytes, token: &Token, why: Release) {

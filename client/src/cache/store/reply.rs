@@ -8,6 +8,8 @@ pub(crate) enum Token {
     Lease(Bytes),
     /// No real lease, because Valkey and Redis have none. Every process loads, and stores with SET.
     Unchecked,
+    /// The same, but the first value stays.
+    IfMissing,
 }
 
 pub(crate) struct Fetched {

@@ -622,6 +622,9 @@ impl<'s> Keyspace<'s> {
     pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<ShieldedTtl> {
         let (rule, now) = (self.rule_of_fetched(key)?, self.wrapping_now());
         let Some(fill) = self.load_record_mut(key)?.fill_with_token(token, rule.effective_times(), now) else {
+            if self.peek(key).is_none() {
+                self.load_record_mut(key)?.note_refusal();
+            }
             self.release_lease(key, token, None);
             return None;
         };
@@ -649,7 +652,8 @@ impl<'s> Keyspace<'s> {
 
     /// Records that a load has failed. Until the key is written, each FETCH then gets a token without waiting.
     pub fn note_failed_load(&mut self, key: &Key<'_>, token: Token) {
-        self.load_record_mut(key).into_iter().for_each(|load| load.note_failure(token));
+        let is_missing = self.peek(key).is_none();
+        self.load_record_mut(key).into_iter().filter(|load| is_missing || load.accepts(token)).for_each(LoadRecord::note_failure);
     }
 
     /// Ends a load without a value, so that another client can load. With `absent_ms`, deletes any old value and

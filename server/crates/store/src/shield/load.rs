@@ -49,8 +49,10 @@ bitflags! {
         const CHANGED_DURING_LOAD = 1 << 6;
         /// The last nil was that of a GET, and not of EXISTS or a read of a hash.
         const LAST_MISS_WAS_GET = 1 << 7;
-        /// A load has failed since the key was last written.
+        /// Since the key was last stored, a load has failed, or two were refused.
         const FAILED = 1 << 8;
+        /// Since the key was last stored, a loaded value was refused because the key had changed.
+        const REFUSED = 1 << 9;
     }
 }
 
@@ -296,17 +298,25 @@ impl LoadRecord {
         }
     }
 
-    /// Records that the load with this token has failed.
-    pub(crate) fn note_failure(&mut self, token: Token) {
-        if self.accepts(token) {
-            self.flags |= LoadFlags::FAILED;
-        }
+    /// Records that a load has failed.
+    pub(crate) fn note_failure(&mut self) {
+        self.flags |= LoadFlags::FAILED;
+    }
+
+    /// Records that a FILL was refused. The second in a row shows that the key changes faster than it loads.
+    pub(crate) fn note_refusal(&mut self) {
+        self.flags |= if self.flags.contains(LoadFlags::REFUSED) { LoadFlags::FAILED } else { LoadFlags::REFUSED };
+    }
+
+    fn note_stored(&mut self) {
+        self.flags -= LoadFlags::FAILED | LoadFlags::REFUSED;
+        self.invalidate_tokens();
     }
 
     /// Ends and returns the lease if a FETCH should not wait for it:
     /// - A plain GET got it. A client may send GET and then FETCH, and would wait for itself.
     /// - The connection of its holder `has_ended`.
-    /// - A load has failed. The clients would otherwise fail one after the other.
+    /// - Loads fail, or are refused. The clients would otherwise load one after the other.
     pub(crate) fn take_lease_for_fetch(&mut self, has_ended: impl FnOnce(u32) -> bool) -> Option<Lease> {
         let has_failed = self.flags.contains(LoadFlags::FAILED);
         let lease = self.lease().filter(|lease| !lease.has_token || has_failed || has_ended(self.holder))?;
@@ -356,7 +366,7 @@ impl LoadRecord {
 
     /// Invalidates all tokens issued so far. Also forgets a client's report that the origin has no value.
     pub(crate) fn invalidate_tokens(&mut self) {
-        self.flags -= LoadFlags::ABSENT | LoadFlags::FAILED;
+        self.flags -= LoadFlags::ABSENT;
         self.version = self.version.wrapping_add(1);
     }
 
@@ -384,7 +394,7 @@ impl LoadRecord {
             // still give the next load the old value.
             self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         }
-        self.invalidate_tokens();
+        self.note_stored();
         let doubt_ms = if self.nil_at.is_within(times.lease_ms, now) {
             self.outdated_nil_at.left_ms(times.lease_ms, now)
         } else {
@@ -431,7 +441,7 @@ impl LoadRecord {
         if doubt_ms > 0 {
             self.outdated_nil_at = self.outdated_nil_at.later_of(leased_at);
         }
-        self.invalidate_tokens();
+        self.note_stored();
         Some(FillOutcome { doubt_ms, lease: self.end_lease(), load_ms: Some(now.since_ms(leased_at)) })
     }
 
