@@ -147,6 +147,31 @@ fn second_node_waits_for_an_application_that_it_would_break_and_its_leave_mends_
 }
 
 #[test]
+fn former_member_that_must_wait_does_not_take_the_place_of_a_node_that_restarts() {
+    let mut cluster = ClusterProcess::start(2, &[]);
+    let stop = |node: &mut NodeProcess| {
+        node.terminate();
+        assert!(node.wait().success());
+    };
+    let restart_alone = |node: &mut NodeProcess| {
+        let count = |node: &NodeProcess| node.log().matches("runs every command again").count();
+        let before = count(node);
+        node.start_again(&[]);
+        node.wait_until("is alone", |node| count(node) > before);
+    };
+    cluster.nodes.iter_mut().rev().for_each(stop);
+    restart_alone(&mut cluster.nodes[0]);
+    cluster.nodes[0].connect_raw().assert_reply(&["SET a 1|RENAME a b"; 12].join("|"), &"+OK|".repeat(24));
+    cluster.restart(1);
+    cluster.nodes[1].wait_until("waits", |node| node.log().contains("must wait"));
+    stop(&mut cluster.nodes[0]);
+    cluster.nodes[1].leave_alone_for(Duration::from_secs(3));
+    assert!(!cluster.nodes[1].log().contains("starting the cluster again"));
+    restart_alone(&mut cluster.nodes[0]);
+    cluster.nodes[0].connect_raw().assert_reply("RENAME b a", "+OK|");
+}
+
+#[test]
 fn ids_pauses_and_waits_hold_in_the_whole_cluster() {
     let mut cluster = ClusterProcess::start(2, &[]);
     let [(mut first, id), (mut second, _)] = [0, 1].map(|at| Wire::connect_resp3(cluster.nodes[at].addr()));

@@ -21,16 +21,18 @@ fn connect_to_whole_database(node: &NodeProcess) -> Wire {
 fn two_nodes_that_are_restarted_in_turn_keep_their_keys() {
     let mut cluster = ClusterProcess::start(2, &[]);
     fill(&mut cluster.nodes[0].connect_raw(), 0..3_000, 10);
-    cluster.nodes[0].terminate();
-    assert!(cluster.nodes[0].wait().success());
-    // The first node asks to join while the second saves or is about to.
-    cluster.nodes[1].terminate();
-    for at in 0..2 {
-        assert!(at == 0 || cluster.nodes[at].wait().success());
-        cluster.restart(at);
+    // The first node asks to join just before the second begins to stop, or while it saves.
+    for pause_ms in [0, 10, 40] {
+        cluster.nodes[0].terminate();
+        assert!(cluster.nodes[0].wait().success());
+        cluster.restart(0);
+        cluster.nodes[0].leave_alone_for(Duration::from_millis(pause_ms));
+        cluster.nodes[1].terminate();
+        assert!(cluster.nodes[1].wait().success());
+        cluster.restart(1);
+        cluster.wait_settled(2);
+        assert_eq!(count_existing_keys(&cluster.nodes[0], 0..3_000), Some(3_000), "{}", cluster.nodes[1].log());
     }
-    cluster.wait_settled(2);
-    assert_eq!(count_existing_keys(&cluster.nodes[0], 0..3_000), Some(3_000), "{}", cluster.nodes[1].log());
 }
 
 #[test]

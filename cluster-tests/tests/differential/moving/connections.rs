@@ -36,11 +36,10 @@ impl OldConnections {
 
         // A write through another node must invalidate what this connection has read.
         self.compare(at, "HELLO 3|SELECT 3|CLIENT TRACKING ON");
-        self.0[at][0].send(&format!("GET {key}"));
-        while matches!(self.0[at][0].reply(), Some(Value::Push(_))) {}
+        self.0[at][0].query(&["GET", &key]);
         self.compare((at + 1) % self.0.len(), &format!("SELECT 3|INCR {key}"));
         let covers_key = |push: &str| push.contains(&key) || push.contains("Null");
-        while !covers_key(&format!("{:?}", self.0[at][0].reply().expect("an invalidation"))) {}
+        while !covers_key(&format!("{:?}", self.0[at][0].receive().expect("an invalidation"))) {}
     }
 
     /// Runs a pipeline at both servers, and compares the replies.
@@ -56,5 +55,5 @@ impl OldConnections {
 fn replies_to(wire: &mut Wire, lines: &str) -> Vec<Value> {
     wire.send(&format!("{lines}|ECHO end"));
     let replies = std::iter::repeat_with(|| wire.reply().expect("a reply")).take_while(|reply| text_of(reply) != "end");
-    replies.filter(|reply| !matches!(reply, Value::Push(_)) && !format!("{reply:?}").contains("proto")).collect()
+    replies.filter(|reply| !format!("{reply:?}").contains("proto")).collect()
 }

@@ -245,7 +245,7 @@ pub struct Recommendation {
     pub command: Option<AdvisedCommand>,
 }
 
-/// The report of `rondache advise`. docs/console.md describes its fields.
+/// The report of `rondache advise`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Advice {
     /// The time that the counts cover.

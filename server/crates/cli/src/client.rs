@@ -55,6 +55,10 @@ impl Requests {
         self.len += 1;
     }
 
+    pub(crate) fn byte_len(&self) -> usize {
+        self.bytes.len()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -212,7 +216,10 @@ impl Client {
     /// Such as `Valkey 9.1.0`.
     fn server_name(&mut self) -> Option<String> {
         let info = String::from_utf8_lossy(self.query(&["INFO", "server"]).ok()?.as_bytes()?).into_owned();
-        ["Valkey", "Dragonfly", "Redis"].into_iter().find_map(|name| {
+        if info.contains("redis_mode:sentinel") {
+return Some("a sentinel port".to_owned());
+}
+["Valkey", "Dragonfly", "Redis"].into_iter().find_map(|name| {
             let field = format!("{}_version:", name.to_lowercase());
             Some(format!("{name} {}", info.lines().find_map(|line| line.strip_prefix(&field))?))
         })
@@ -347,7 +354,9 @@ impl Client {
     }
 
     fn not_a_node_error(&self, problem: impl std::fmt::Display) -> ClientError {
-        ClientError::NotANode { node: self.node.clone(), problem: problem.to_string() }
+        // An alert of TLS begins with this byte.
+        let problem = problem.to_string().replace("byte 0x15", "byte 0x15, as from a port that needs --tls --cacert FILE");
+        ClientError::NotANode { node: self.node.clone(), problem }
     }
 }
 

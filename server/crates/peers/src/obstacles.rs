@@ -3,7 +3,7 @@
 //! A single node records them, to answer "can I add a node?". If they come from an application, it lets no second node
 //! join. In a cluster they are reported as problems, because many applications swallow the errors.
 
-use std::{fmt::Write as _, net::SocketAddr};
+use std::{fmt::Write as _, net::SocketAddr, sync::atomic::{AtomicU64, Ordering::Relaxed}};
 
 use parking_lot::Mutex;
 use rondache_config::parameters::show_databases;
@@ -59,6 +59,8 @@ impl ObstacleCause {
 pub struct Obstacles {
     /// Bound: three for each database.
     groups: Mutex<Vec<ObstacleGroup>>,
+    /// Until when a second node may join in spite of them, by the boot clock.
+    admits_until_ms: AtomicU64,
     /// Notified when the groups should be saved.
     pub(super) changed: Notify,
 }
@@ -76,9 +78,6 @@ pub struct ObstacleGroup {
     /// Until when the group is reported as a problem, by the boot clock.
     #[serde(skip)]
     reported_until_ms: u64,
-    /// Until when a second node may join in spite of the group, by the boot clock.
-    #[serde(skip)]
-    admits_until_ms: u64,
 }
 
 fn unix_hour() -> u64 {
@@ -111,8 +110,12 @@ impl Obstacles {
         }
     }
 
-    /// Reports the recent commands as problems, because they fail from now on.
-    pub fn on_second_member(&self) {
+    /// Called whenever there are other members. The first time it reports the recent commands as problems, because they
+    /// fail from now on.
+    pub fn on_other_members(&self) {
+        if self.admits_until_ms.swap(u64::MAX, Relaxed) == u64::MAX {
+            return;
+        }
         self.groups.lock().retain_mut(|group| {
             let is_recent = group.recent_calls() > 0;
             group.calls.0 = 0;
@@ -121,17 +124,21 @@ impl Obstacles {
         self.changed.notify_one();
     }
 
-    /// Ends the problems. Commands that have failed lately keep no node out for a while: the other member of a cluster
-    /// of two may only be restarting.
+    /// Ends the problems. The other member of a cluster of two may only be restarting, so it is admitted for a while.
     pub fn on_last_member(&self) {
-        let mut groups = self.groups.lock();
-        groups.iter_mut().for_each(|group| group.admits_until_ms = std::mem::take(&mut group.reported_until_ms));
+        self.groups.lock().iter_mut().for_each(|group| group.reported_until_ms = 0);
+        if self.admits_until_ms.load(Relaxed) == u64::MAX {
+            self.admit();
+        }
     }
 
-    /// Lets a second node join in the next minutes, in spite of the commands that were recorded so far.
+    /// Lets a second node join in the next minutes, in spite of all commands.
     pub fn admit(&self) {
-        let until_ms = clock::boot_ms() + ONE_TIME_PROBLEM_TTL.as_millis() as u64;
-        self.groups.lock().iter_mut().for_each(|group| group.admits_until_ms = until_ms);
+        self.admits_until_ms.store(clock::boot_ms() + ONE_TIME_PROBLEM_TTL.as_millis() as u64, Relaxed);
+    }
+
+    fn keeps_nodes_out(&self, group: &ObstacleGroup) -> bool {
+        group.is_of_application() && self.admits_until_ms.load(Relaxed) <= clock::boot_ms()
     }
 
     /// Forgets all obstacles.
@@ -161,13 +168,13 @@ impl Obstacles {
     /// Why a second node must wait, and what to do. `me` is this node's address for clients.
     pub(super) fn reason_to_wait(&self, me: SocketAddr) -> Option<Problem> {
         let groups = self.groups.lock();
-        let group = groups.iter().find(|group| group.keeps_nodes_out())?;
+        let group = groups.iter().find(|group| self.keeps_nodes_out(group))?;
         Some(Problem {
             what: format!(
                 "a second node must wait, because a cluster would refuse commands that an application sends to database {}",
                 group.db
             ),
-            remedy: format!("'rondache doctor --node {me}' prints them, and what to do"),
+            remedy: format!("the answer of {me} to \"Can I add a node?\" names them, and what to do: see 'rondache doctor' or the console"),
             command: None,
         })
     }
@@ -184,25 +191,24 @@ impl Obstacles {
         } else {
             format!("database {}", whole.bits().trailing_zeros())
         };
+        const CLEAR: &str = "clear this record with the command below";
         let describe = |group: &ObstacleGroup| {
-            let (db, moving) = (group.db, format!("let these clients use {other}, where any keys go together"));
+            let db = group.db;
+            let moving = format!("let these clients use {other}, where any keys go together, and then {CLEAR}");
             let (verb, remedy) = match group.cause {
                 Some(ObstacleCause::Isolation) => {
                     ("run, but isolate only within each slot,", format!("if that matters, {moving}"))
                 }
-                Some(_) => ("refuse", CHANGE_APPLICATION_REMEDY.to_owned()),
-                None if may_change => (
-                    "refuse",
-                    format!(
-                        "restart this node with --whole-databases {wanted}: database {db} then gains failover from more nodes, \
-                     but no room. The keys stay if the node runs with --dir. Or {moving}"
-                    ),
-                ),
+                Some(_) => ("refuse", format!("{CHANGE_APPLICATION_REMEDY}. Then {CLEAR}")),
+                None if may_change => ("refuse", format!(
+                    "{moving}. Or restart this node with --whole-databases {wanted}: database {db} then gains failover from more \
+                     nodes, but no room. The keys stay if the node runs with --dir"
+                )),
                 None => ("refuse", moving),
             };
             Problem {
                 what: format!("in database {db} a cluster would {verb} {}", group.format_commands()),
-                remedy: format!("{remedy}, and then clear this record"),
+                remedy,
                 command: Some(AdvisedCommand::call("CONFIG", "RESETSTAT", "")),
             }
         };
@@ -211,7 +217,7 @@ impl Obstacles {
             false if groups.is_empty() => "Yes: a cluster would accept all commands that this node has seen.",
             false => "Yes, but note:",
         };
-        let admission = groups.iter().any(ObstacleGroup::keeps_nodes_out).then(|| Problem {
+        let admission = groups.iter().any(|group| self.keeps_nodes_out(group)).then(|| Problem {
             command: Some(AdvisedCommand::Admit),
             ..problem("until then a second node waits".to_owned(), "if those commands may fail, let it in")
         });
@@ -229,10 +235,6 @@ impl ObstacleGroup {
 
     fn is_of_application(&self) -> bool {
         self.cause != Some(ObstacleCause::Isolation) && self.recent_calls() >= APPLICATION_CALLS_MIN
-    }
-
-    fn keeps_nodes_out(&self) -> bool {
-        self.is_of_application() && self.admits_until_ms <= clock::boot_ms()
     }
 
     fn report_as_problem(&mut self) {

@@ -17,7 +17,7 @@ pub struct Problem {
     pub what: String,
     /// What to do.
     pub remedy: String,
-    /// The command that does what `remedy` says last.
+    /// The command that `remedy` speaks of.
     pub command: Option<AdvisedCommand>,
 }
 

@@ -14,6 +14,7 @@ use axum::{
     routing::{get, post},
 };
 use rondache_advice::{Advice, AdvisedCommand, Severity};
+use rondache_config::tls::ClientCertPolicy;
 use rondache_node::{
     Node,
     state::survey::{GatheredDetails, may_read, may_read_slow_log},
@@ -217,6 +218,9 @@ fn target_flags(node: &Node, visitor: &RequestUser) -> Vec<String> {
             "--cacert",
             if tls.ca_cert_file.is_empty() { &tls.cert_file } else { &tls.ca_cert_file },
         ]);
+        if tls.client_certificates == ClientCertPolicy::Required {
+ flags.extend(["--cert", &tls.cert_file, "--key", &tls.key_file]);
+}
     }
     if visitor.has_logged_in {
         flags.extend(["--user", user, "--askpass"]);

@@ -18,6 +18,8 @@ use crate::{
     client::{Client, ClientError, Requests, is_transient},
 };
 
+const LARGE_REQUESTS_BYTES: usize = 4 << 20;
+
 /// How long requests are retried while a server is unavailable.
 const RETRY_FOR_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for a server's reply.
@@ -149,6 +151,12 @@ impl ServerConnection {
         };
         if selected != db {
             client.query(&["SELECT", &db.to_string()])?;
+        }
+        if self.is_rondache && requests.byte_len() > LARGE_REQUESTS_BYTES {
+            // The node admits a large key by its free memory, so `maxmemory-clients` need not close this connection.
+            // A user who may not say so can still try.
+            client.send(&Requests::single(&[b"CLIENT", b"NO-EVICT", b"ON"]))?;
+            client.receive()?;
         }
         client.send(requests)?;
         let replies = (0..requests.len()).map(|_| client.receive()).collect::<std::result::Result<_, _>>()?;

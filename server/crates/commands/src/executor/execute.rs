@@ -520,7 +520,7 @@ impl<'e, 's> Executor<'e, 's> {
     ) -> (CommandResult, Option<BlockSpec>) {
         self.ks.select_db(session.db);
         let bytes_before = self.reply_bytes(out);
-        let may_remove = command.spec.flags.contains(Flags::WRITE)
+        let may_remove = command.may_return_removed_data()
             && !(waiting == BlockingContext::Never && self.node.memory.is_reply_full(out.len()));
         // Fail an unblocked read if replies already use too much memory: one write can unblock thousands of readers.
         if waiting == BlockingContext::Served

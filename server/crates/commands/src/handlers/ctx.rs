@@ -242,6 +242,14 @@ pub struct Command {
     pub(crate) is_barrier: bool,
 }
 
+impl Command {
+    /// Whether the reply may hold the last copy of something. SORT counts as a write only because of its STORE.
+    #[inline]
+    pub(crate) fn may_return_removed_data(&self) -> bool {
+        self.spec.flags & (Flags::WRITE | Flags::WHOLE_KEYSPACE) == Flags::WRITE
+    }
+}
+
 /// Handlers with their commands' names in the command table.
 pub(crate) type HandlerList = &'static [(&'static str, Handler)];
 

@@ -166,7 +166,7 @@ pub enum Answer {
     NoCluster,
     /// The joining node is not admitted, for this reason.
     Refused(String),
-    /// The answering node is in no cluster now. It was in one before its restart, and may have that cluster's keys.
+    /// The answering node stops with its cluster, or has restarted and is in none yet. It may have that cluster's keys.
     Returning,
 }
 

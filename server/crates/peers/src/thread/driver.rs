@@ -507,7 +507,7 @@ impl Driver {
             }
             Question::Join(id, info) if id == facts.id => match self.membership.on_joiner(self.now_ms(), *info) {
                 true => Answer::Welcome { facts, datagram_key, members: self.membership.member_records() },
-                false => Answer::Refused("it is stopping".to_owned()),
+                false => Answer::Returning,
             },
             Question::Join(..) => Answer::NoCluster,
             Question::Outdate(outdated) => {

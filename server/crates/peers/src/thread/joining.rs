@@ -119,6 +119,8 @@ struct SearchRound {
     troubles: Vec<String>,
     /// The `troubles` that are caused by incompatible versions.
     version_refusals: Vec<String>,
+    /// Whether a member that goes on serving has refused this node.
+    is_refused: bool,
 }
 
 /// The result of a member's periodic poll of its seeds.
@@ -153,7 +155,7 @@ impl ClusterSearch {
         let own = self.saved.as_ref().map(|saved| saved.facts.id);
         let mut founding = BootstrapDecider::new(own.is_some(), self.nodes_expected);
         let (mut pause, began) = (SEED_RETRY_BACKOFF_MIN, Instant::now());
-        let mut mentioned: Option<Instant> = None;
+        let (mut mentioned, mut was_refused) = (None::<Instant>, false);
         loop {
             let seeds = tokio::select! {
                 seeds = resolve(&self.seeds) => seeds,
@@ -168,7 +170,9 @@ impl ClusterSearch {
                 }
                 round.found.push(SeedProbeResult::Refusal);
             }
-            if founding.should_start_cluster(me.identity, &round.found) {
+            // A member that has refused this node has newer keys and users, also while it restarts.
+            was_refused |= round.is_refused;
+            if !was_refused && founding.should_start_cluster(me.identity, &round.found) {
                 match own {
                     Some(cluster) => tracing::warn!(
                         %cluster,
@@ -359,10 +363,14 @@ impl SearchRound {
         let mut joined: Option<JoinResult> = None;
         while let Some(answered) = asked.join_next().await {
             match (answered, &mut joined) {
-                (Ok((_, Ok(welcome))), None) => joined = Some(welcome),
-                (Ok((_, Ok(welcome))), Some(joined)) => {
+                (Ok((_, Ok(Ok(welcome)))), None) => joined = Some(welcome),
+                (Ok((_, Ok(Ok(welcome)))), Some(joined)) => {
                     joined.other_keys.push(welcome.datagram_key);
                     joined.members.extend(welcome.members);
+                }
+                (Ok((addr, Ok(Err(reason)))), _) => {
+                    self.is_refused = true;
+                    self.troubles.push(format!("{addr}: {reason}"));
                 }
                 (Ok((addr, Err(trouble))), _) => self.troubles.push(format!("{addr}: {trouble}")),
                 (Err(_), _) => {}
@@ -372,12 +380,13 @@ impl SearchRound {
     }
 }
 
+/// The inner error is the member's refusal.
 async fn ask_to_join(
     addr: SocketAddr,
     member: &MemberInfo,
     credentials: &Credentials,
     question: &Question,
-) -> Result<JoinResult, String> {
+) -> Result<Result<JoinResult, String>, String> {
     if member.addrs.bus != addr {
         check_advertised_addr(member, credentials).await?;
     }
@@ -387,9 +396,10 @@ async fn ask_to_join(
             let mut live = members.iter().filter(|entry| entry.dead_for_ms.is_none());
             live.try_for_each(|entry| credentials.check_peer_allowed(entry.info.addrs.bus.ip()))
                 .map_err(|no| no.to_string())?;
-            Ok(JoinResult { facts, datagram_key, other_keys: Vec::new(), members, role: JoinedAs::Member })
+            Ok(Ok(JoinResult { facts, datagram_key, other_keys: Vec::new(), members, role: JoinedAs::Member }))
         }
-        Answer::Refused(reason) => Err(reason),
+        Answer::Refused(reason) => Ok(Err(reason)),
+        Answer::Returning => Err("it is stopping".to_owned()),
         _ => Err("it is not in that cluster any more".to_owned()),
     }
 }

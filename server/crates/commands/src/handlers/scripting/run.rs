@@ -777,7 +777,7 @@ impl ScriptRun<'_, '_, '_> {
             return Ok(());
         }
         let limit = CallReplyLimit { memory: &self.ctx.node.memory, len_max };
-        let may_remove = command.spec.flags.contains(Flags::WRITE);
+        let may_remove = command.may_return_removed_data();
         let allowed = if may_remove { len_max } else { len_max.min(SMALL_BUFFER_BYTES_MAX) };
         self.ctx.run_from_script(
             command,

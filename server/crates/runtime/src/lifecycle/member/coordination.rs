@@ -593,9 +593,7 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
     // Wakes requests that wait for an owner's return or death.
     routing.notify_routes_changed();
     if view.live().count() > 1 {
-        if routing.is_alone() {
-            node.cluster.problems.obstacles.on_second_member();
-        }
+        node.cluster.problems.obstacles.on_other_members();
         routing.set_clustered(true);
         node.cluster.guard.arm(node.settings.load().cluster.suspicion_ms / 2, clock::boot_ms());
     }

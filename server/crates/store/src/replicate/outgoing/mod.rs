@@ -39,7 +39,7 @@ const FRAME_LEN_MAX: usize = 128 * 1024;
 /// replicated.
 pub const UNACKED_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Writes wait for a replica that is behind by more than this. So a failover loses the writes of a second at most.
+/// Writes wait for a replica that is behind by more than this. So a failover loses the writes of about a second.
 pub const LAG_MS_MAX: u64 = 900;
 
 /// If more bytes than this are unacknowledged, the replica must not delay its acknowledgement.
