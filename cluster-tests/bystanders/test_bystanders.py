@@ -165,6 +165,8 @@ class Memory(Case):
                 for commands in [[("GET", key) for key in keys] * 1000, [("MGET", *keys * 1000)]]:
                     self.assertIn("exceeds", str(refusals(transaction(client, commands))))
                 self.assertIn("exceeds", client("MGET", *keys * 1000))
+                client("RPUSH", "{ids}", *[0] * 3000)
+                self.assertIn("exceeds" if count == 1 else "cluster", client("SORT", "{ids}", "GET", "{*}"))
                 self.assertTrue(transaction(client, [("GET", key) for key in keys] * 30) == [value] * 360)
             self.assertEqual(bystander.errors, set())
             print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
@@ -396,7 +398,7 @@ class KeptKeys(Case):
             self.assertTrue(client(*line.split()) == copy.client()(*line.split()), line)
 
     def test_export_of_a_large_queue_skips_no_job_while_workers_pop(self):
-        (copy,), (node, _) = self.start(1), self.start(2, "--keep 8", launcher=self.container)
+        (copy,), (node, _) = (self.start(count, "--keep 8", launcher=self.container) for count in (1, 2))
         jobs, file, job = node.client(8), node.folder / "backup.rdb", lambda at: b"%01000d" % at
         for first in range(0, 55_000, 100):
             jobs("RPUSH", "queue", *map(job, range(first, first + 100)))
@@ -407,7 +409,7 @@ class KeptKeys(Case):
                 popped += 1
             export.result()
         copy.tool("import", file)
-        saved = list(map(int, copy.client(8)("LRANGE", "queue", 0, -1)))
+        saved = [int(job) for at in range(0, 80_000, 1000) for job in copy.client(8)("LRANGE", "queue", at, at + 999)]
         self.assertTrue(saved == sorted(set(saved)) and set(saved) >= set(range(popped, 55_000)))
 
 

@@ -101,7 +101,7 @@ fn single_node_names_what_a_cluster_will_refuse() {
     refused.iter().for_each(|(lines, _)| run(single, lines));
     wait_for_all(single, "growth");
     let status = single.status();
-    assert!(status["growth"]["obstacles"].as_array().is_some_and(|all| all.len() == 3), "{status}");
+    assert!(status["growth"]["obstacles"].as_array().is_some_and(|all| all.len() == 4), "{status}");
     assert!(status["growth"].to_string().contains("in database 1 a cluster would run, but isolate"), "{status}");
     assert!(!status["problems"].to_string().contains("refuse"), "{status}");
 

@@ -77,6 +77,10 @@ impl<'a> Cache<'a> {
         self.write_fields(&self.shapes_key(), fields.collect()).await
     }
 
+    pub(crate) async fn forget_shapes(&self) -> Result<()> {
+        Ok(self.client.cmd(Cmd::new("RELEASE").arg(self.shapes_key()).arg("ALL")).await.map(drop)?)
+    }
+
     /// Forgets the shapes of tables that are not in the file, whose changes this instance ignores.
     pub(crate) async fn forget_other_shapes(&self) -> Result<()> {
         for name in self.shapes().await?.keys().filter(|name| !self.config.tables.contains_key(*name)) {
@@ -117,9 +121,10 @@ impl<'a> Cache<'a> {
                 ),
             });
         }
-        if self.client.cmd(Cmd::new("SHIELD").arg("GET").arg(&template.head)).await? == Value::Null {
+        let is_tag = source.contains("tag:") || source.contains("conj:");
+        if !is_tag && self.client.cmd(Cmd::new("SHIELD").arg("GET").arg(&template.head)).await? == Value::Null {
             doubts.push(format!(
-                "{source:?} has no rule. Unless it is a tag, a slow load can store an old value: SHIELD SET {:?}",
+                "{source:?} has no rule, so a slow load can store an old value: SHIELD SET {:?}",
                 template.head
             ));
         }

@@ -171,7 +171,8 @@ impl<'a> ChangeStream<'a> {
         let names = Vec::from_iter(self.config.tables.keys().map(|name| escape_literal(name))).join(",");
         let sql = format!(
             "WITH RECURSIVE up(id) AS (SELECT {oid}::oid UNION SELECT inhparent FROM pg_inherits, up WHERE inhrelid = id)
-             SELECT name FROM unnest(ARRAY[{names}]) name, up WHERE to_regclass(name) = id"
+             SELECT name FROM unnest(ARRAY[{names}]) name, up WHERE {} = id",
+ crate::check::oid_of("name")
         );
         Ok(self.catalog.query(&sql).await?.iter().filter_map(|[name]| self.config.tables.get(name)).collect())
     }

@@ -45,11 +45,6 @@ pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresC
             "-- The log has no rows. Restart PostgreSQL after this:\nALTER SYSTEM SET wal_level = logical;",
         ),
         (
-            &format!("current_setting('max_slot_wal_keep_size') = '-1' AND NOT {}", config.allow_unbounded_log),
-            "-- A stopped invalidator would fill the disk. Set `allow-unbounded-log`, or a limit for all slots:\n\
-             ALTER SYSTEM SET max_slot_wal_keep_size = '10GB';\nSELECT pg_reload_conf();",
-        ),
-        (
             &format!("current_setting('synchronous_standby_names') ~* '[*]|{APPLICATION_NAME}'"),
             "-- Commits could wait for the invalidator. List only your standbys in synchronous_standby_names, without *.",
         ),
@@ -60,12 +55,27 @@ pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresC
             &grant,
         ),
     ];
-    let found = primary.query_row::<5>(&format!("SELECT {}", faults.map(|(condition, _)| condition).join(","))).await?;
+    let found = primary.query_row::<4>(&format!("SELECT {}", faults.map(|(condition, _)| condition).join(","))).await?;
     let script = found.iter().zip(faults).filter(|(found, _)| *found == "t").map(|(_, (_, text))| text.to_owned());
     Ok(Findings { script: script.collect(), ..Findings::default() })
 }
 
-/// Checks the publication and the tables.
+/// An SQL condition: a slot could make the log grow without a limit, and the file does not allow that.
+pub(crate) fn is_log_unbounded(config: &PostgresConfig) -> String {
+    format!("current_setting('max_slot_wal_keep_size') = '-1' AND NOT {}", config.allow_unbounded_log)
+}
+
+/// An SQL expression for the OID of the table with this `name`. `to_regclass` alone would fail for a schema that the user
+/// may not use.
+pub(crate) fn oid_of(name: &str) -> String {
+    let parts = format!("(parse_ident({name}, false))");
+    format!(
+        "CASE WHEN cardinality({parts}) <> 2 THEN to_regclass({name})::oid ELSE (SELECT k.oid FROM pg_class k JOIN pg_namespace s
+            ON s.oid = k.relnamespace WHERE s.nspname = {parts}[1]::name AND k.relname = {parts}[2]::name) END"
+    )
+}
+
+/// Checks the limit of the log, the publication and the tables. Such problems stop only a first start.
 pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Findings> {
     let (mut findings, publication) = (Findings::default(), &config.postgres.publication);
     // Require all kinds of changes. Reject `publish_via_partition_root`, which hides the TRUNCATE of a partition. From
@@ -75,11 +85,22 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
             pubinsert AND pubupdate AND pubdelete AND pubtruncate AND NOT pubviaroot AND to_jsonb(p) ->> 'pubgencols' IS DISTINCT FROM 'n',
             EXISTS (SELECT FROM pg_replication_slots WHERE database = current_database() AND slot_name ~ '^{publication}_t[0-9]+$'),
             ARRAY(SELECT prrelid::regclass FROM pg_publication_rel WHERE prpubid = p.oid
-                EXCEPT SELECT inhrelid::regclass FROM pg_inherits EXCEPT SELECT to_regclass(unnest(ARRAY[{}])))
+                EXCEPT SELECT inhrelid::regclass FROM pg_inherits EXCEPT SELECT unnest(ARRAY[{}])::regclass),
+            puballtables OR p.oid IN (SELECT pnpubid FROM pg_publication_namespace), {}
          FROM (SELECT) one LEFT JOIN pg_publication p ON pubname = '{publication}'",
-        Vec::from_iter(config.tables.keys().map(|name| escape_literal(name))).join(",")
+        Vec::from_iter(config.tables.keys().map(|name| oid_of(&escape_literal(name)))).join(","),
+        is_log_unbounded(&config.postgres)
     );
-    let [has_generated, version, is_complete, is_ours, others] = primary.query_row(&sql).await?;
+    let [has_generated, version, is_complete, is_ours, others, is_broad, is_unbounded] =
+        primary.query_row(&sql).await?;
+    if is_unbounded == "t" {
+        findings.script.push(
+            "-- A stopped invalidator would fill the disk. Set `allow-unbounded-log`, or a limit for all slots:\n\
+             ALTER SYSTEM SET max_slot_wal_keep_size = '10GB';\nSELECT pg_reload_conf();"
+                .to_owned(),
+        );
+    }
+    let others = if is_broad == "t" && is_complete != "t" { "whole schemas" } else { &others };
     let generated = if has_generated == "t" { ", publish_generated_columns = stored" } else { "" };
     let options =
         format!("(publish = 'insert, update, delete, truncate', publish_via_partition_root = false{generated})");
@@ -98,7 +119,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
     if is_ours != "t" && others != "{}" && findings.script.iter().any(|line| !line.starts_with("--")) {
         findings.script.retain(|line| line.starts_with("--"));
         findings.add_sql_comment(&format!(
-            "The publication has {others} for another reader. Drop it, or change `publication`."
+            "The publication has {others} for another reader. Drop the publication, or change `publication`."
         ));
     }
     Ok(findings)
@@ -106,7 +127,8 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
 
 /// The script for the event trigger, if the database lacks it.
 pub(crate) async fn missing_guard(primary: &mut Connection, config: &PostgresConfig) -> Result<Option<String>> {
-    let exists = format!("'{}_guard' IN (SELECT evtname FROM pg_event_trigger)", config.publication);
+    let exists =
+        format!("'{}_guard' IN (SELECT evtname FROM pg_event_trigger WHERE evtenabled = 'A')", config.publication);
     Ok((!primary.query_bool(&exists).await?)
         .then(|| include_str!("guard.sql").trim_end().replace("$publication", &config.publication)))
 }
@@ -121,8 +143,9 @@ async fn check_table(
     let (literal, mut shape) = (escape_literal(name), Shape::default());
     // A table's entry in pg_type gets a new version when the table is renamed.
     let sql = format!(
-        "SELECT c.oid::regclass, c.oid, t.xmin, relkind = 'p', c.oid IN (SELECT indrelid FROM pg_index WHERE indisprimary)
-         FROM pg_class c JOIN pg_type t ON t.oid = reltype WHERE c.oid = to_regclass({literal})"
+        "SELECT c.oid::regclass, c.oid, t.xmin, relkind = 'p', c.oid IN (SELECT indrelid FROM pg_index WHERE indisprimary AND indimmediate)
+         FROM pg_class c JOIN pg_type t ON t.oid = reltype WHERE c.oid = {}",
+ oid_of(&literal)
     );
     let Some([quoted, oid, version, is_partitioned, has_key]) = primary.query(&sql).await?.pop() else {
         let sql = format!(
@@ -150,7 +173,7 @@ async fn check_table(
     }
     if is_partitioned == "t" && has_key != "t" {
         findings.add_sql_comment(&format!(
-            "Give {name} a primary key. Once published, its new partitions would refuse UPDATE."
+            "Give {name} a primary key that is not deferrable. In a publication its new partitions refuse UPDATE otherwise."
         ));
     }
     let list = |escape: fn(&str) -> String| Vec::from_iter(columns.iter().copied().map(escape)).join(", ");

@@ -35,16 +35,24 @@ fn print(line: &str) -> Result<()> {
 pub(crate) async fn check(config: &Config) -> Result<()> {
     let servers = Servers::find(&config.postgres).await?;
     let primary = &mut servers.open_primary().await?;
-    let mut script = [servers.problems(), check::server_settings(primary, &config.postgres).await?.script].concat();
+    let script = [servers.problems(), check::server_settings(primary, &config.postgres).await?.script].concat();
     script.iter().try_for_each(|line| print(line))?;
     let is_server_ready = script.is_empty();
-    script = check::all(primary, config).await?.script;
+    let check::Findings { script, shapes, .. } = check::all(primary, config).await?;
     script.iter().chain(&check::missing_guard(primary, &config.postgres).await?).try_for_each(|line| print(line))?;
     if !is_server_ready || !script.is_empty() {
         return Err(Error::NotReady(vec!["-- Review the lines above, and run them in psql.".to_owned()]));
     }
     servers.open_for_replication().await?;
     let (cache, mut doubts) = (Cache::connect(config).await?, BTreeSet::new());
+    let used = cache.shapes().await?;
+    for (name, shape) in shapes.iter().filter(|_| !used.is_empty()) {
+        if used.get(name).is_none_or(|used| used.head != shape.head) {
+            doubts.insert(format!(
+                "No instance has run with the present {name:?}. If you have changed the file, restart all instances."
+            ));
+        }
+    }
     for (_, template) in config.templates() {
         let unchecked =
             |_| vec!["The cache's keys and rules were not checked. That needs +scan +shield|get.".to_owned()];
@@ -59,10 +67,12 @@ pub(crate) async fn check(config: &Config) -> Result<()> {
 }
 
 pub(crate) async fn drop_slot(config: &Config) -> Result<()> {
-    let mut primary = Servers::find(&config.postgres).await?.open_primary().await?;
+    let servers = Servers::find(&config.postgres).await?;
+    let mut primary = servers.open_primary().await?;
     if !slot::try_lock(&mut primary, &config.postgres).await? {
         return Err(Error::SlotInUse);
     }
+    slot::remove_from_standbys(&servers).await;
     match &slot::remove(&mut primary, &config.postgres).await?[..] {
         [] => print("There is no slot.")?,
         names => print(&format!("Dropped {}.", names.join(", ")))?,
@@ -147,11 +157,12 @@ impl<'a> Instance<'a> {
         let before = std::mem::replace(&mut self.left_out, servers.left_out().collect());
         self.is_slot_broken |= before.iter().any(|host| !self.left_out.contains(host));
         slot::update_metrics(primary, postgres).await?;
-        check::server_settings(primary, postgres).await?.into_result()?;
+        let mut fatal = check::server_settings(primary, postgres).await?;
         if !self.has_started && !slot::exists(primary, postgres).await? {
             // Later, one table's problem must not stop the others.
-            check::all(primary, config).await?.into_result()?;
+            fatal.script.extend(check::all(primary, config).await?.script);
         }
+        fatal.into_result()?;
         let cache = &*match &mut self.cache {
             Some(cache) => cache,
             none => none.insert(Cache::connect(config).await?),
@@ -173,6 +184,7 @@ impl<'a> Instance<'a> {
         if !findings.has_publication {
             return Err(Error::NotReady(findings.script));
         }
+        slot::remove_from_standbys(servers).await;
         cache.forget_other_shapes().await?;
         let slot = slot::ensure(primary, config, servers, cache).await?;
         let stream = servers.open_for_replication().await?.start_replication(&slot, &postgres.publication).await?;

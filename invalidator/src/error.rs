@@ -53,7 +53,7 @@ fn hint_for_sqlstate(sqlstate: &str) -> &'static str {
         "28P01" => ". Set PGPASSWORD to the password of `user`",
         "28000" => ". Check `user` and pg_hba.conf. For TLS, set `ca-file`",
         "3D000" => ". Correct `database`",
-        "42501" => ". The user needs REPLICATION, CONNECT on the database, and USAGE on the tables' schemas",
+        "42501" => ". The user needs REPLICATION, and CONNECT on the database",
         _ => "",
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::{sleep, timeout};
 
-use crate::{Error, Result, config::PostgresConfig, connection::Connection, metrics::Problems};
+use crate::{Error, Result, check, config::PostgresConfig, connection::Connection, metrics::Problems};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,7 +19,8 @@ const STANDBY_PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
     Down,
-    Standby,
+    /// With whether it has the settings that a primary needs.
+    Standby(bool),
     /// With its timeline in hexadecimal digits, which each promotion raises.
     Primary(String),
 }
@@ -35,8 +36,11 @@ async fn role_of(config: &PostgresConfig, host: &str, kept: &mut Option<Connecti
         let mut server = if let Some(server) = kept.take() { server } else { Connection::open(config, host).await? };
         let mut rows =
             server.query("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8) WHERE NOT pg_is_in_recovery()").await?;
+        let is_ready =
+            format!("current_setting('wal_level') = 'logical' AND NOT ({})", check::is_log_unbounded(config));
+        let standby = Role::Standby(server.query_bool(&is_ready).await?);
         *kept = Some(server);
-        Ok(rows.pop().map_or(Role::Standby, |[timeline]| Role::Primary(timeline)))
+        Ok(rows.pop().map_or(standby, |[timeline]| Role::Primary(timeline)))
     };
     timeout(REPLY_TIMEOUT, ask).await.map_err(|elapsed| Error::Unreachable(host.to_owned(), elapsed.into()))?
 }
@@ -64,20 +68,26 @@ impl<'a> Servers<'a> {
     }
 
     pub(crate) fn standbys(&self) -> impl Iterator<Item = &'a str> {
-        self.roles.iter().filter(|(_, role)| *role == Role::Standby).map(|(host, _)| *host)
+        self.roles.iter().filter(|(_, role)| matches!(role, Role::Standby(_))).map(|(host, _)| *host)
     }
 
     /// The servers that deletions do not wait for. They may have served old rows when they are back.
     pub(crate) fn left_out(&self) -> impl Iterator<Item = &'a str> {
-        self.roles.iter().filter(|(host, role)| *host != self.primary && *role != Role::Standby).map(|(host, _)| *host)
+        self.roles
+            .iter()
+            .filter(|(host, role)| *host != self.primary && !matches!(role, Role::Standby(_)))
+            .map(|(host, _)| *host)
     }
 
-    /// An SQL comment for each server that is left out.
+    /// An SQL comment for each server that is left out, or not prepared for a switchover.
     pub(crate) fn problems(&self) -> Vec<String> {
         let text = |host| {
             format!("-- {host} is down, or not a standby of {}. Mend it, or remove it from `hosts`.", self.primary)
         };
-        self.left_out().map(text).collect()
+        let unprepared = self.roles.iter().filter(|(_, role)| *role == Role::Standby(false)).map(|(host, _)| {
+            format!("-- For a switchover, set wal_level and max_slot_wal_keep_size on {host} as on the primary.")
+        });
+        self.left_out().map(text).chain(unprepared).collect()
     }
 
     /// Returns when a server other than the primary has another role. The stream notices changes of the primary.

@@ -1,9 +1,10 @@
-//! The replication slot, which is the invalidator's only durable state.
+//! The replication slot, which holds the invalidator's position in the log.
 //!
-//! **If the slot exists, the keys of all changes before its position have been deleted.** So a missing slot means that
-//! all prefixes must be invalidated. A new slot stays temporary until that is done, so after a crash the slot is still
-//! missing. The slot's name ends with the timeline, so it is also missing after a promotion or a point-in-time
-//! recovery.
+//! A missing slot means that all prefixes must be invalidated. The cache forgets the [tables' shapes](crate::tables) before
+//! a new slot is made, so that is also known after a crash. The slot's name ends with the timeline, so it is missing after
+//! a promotion or a point-in-time recovery.
+
+use std::time::Duration;
 
 use crate::{
     Error, Result,
@@ -15,6 +16,9 @@ use crate::{
     servers::Servers,
     tables,
 };
+
+/// After this time the stream begins, and `tables::watch` invalidates the prefixes beside it. A standby may be stuck.
+const STREAM_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// An SQL fragment for a FROM clause that selects this invalidator's replication slots of all timelines.
 fn own_slots_sql(config: &PostgresConfig) -> String {
@@ -40,6 +44,17 @@ pub(crate) async fn exists(primary: &mut Connection, config: &PostgresConfig) ->
 pub(crate) async fn remove(primary: &mut Connection, config: &PostgresConfig) -> Result<Vec<String>> {
     let sql = format!("SELECT slot_name, pg_drop_replication_slot(slot_name) FROM {}", own_slots_sql(config));
     Ok(primary.query(&sql).await?.into_iter().map(|[name, _]| name).collect())
+}
+
+/// Drops the slots that former primaries have kept, and that would hold their logs.
+pub(crate) async fn remove_from_standbys(servers: &Servers<'_>) {
+    for host in servers.standbys() {
+        if let Err(error) =
+            async { remove(&mut Connection::open(servers.config, host).await?, servers.config).await }.await
+        {
+            tracing::warn!("{host} may have an old slot: {error}");
+        }
+    }
 }
 
 /// Updates the metrics for the replication slot's lag and retained WAL.
@@ -81,18 +96,9 @@ pub(crate) async fn ensure(
         return Err(Error::NotReady(vec![format!("-- Another database has the slot {name}. Change `publication`.")]));
     }
     tracing::warn!("the slot {name} is new or was lost: invalidating all prefixes when open transactions have ended");
-    // Reserve a replication slot for the permanent copy made below. Otherwise, if no slot were free for that copy, each
-    // attempt would first empty the cache and then fail.
-    primary.query_row::<1>(&format!("SELECT pg_create_physical_replication_slot('{name}_room', false, true)")).await?;
-    let create = format!("SELECT pg_create_logical_replication_slot('{name}_new', 'pgoutput', true)");
-    primary.query_row::<1>(&create).await?;
+    cache.forget_shapes().await?;
+    primary.query_row::<1>(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await?;
     let shapes = check::all(primary, config).await?.shapes;
-    tables::invalidate(config, servers, cache, &shapes).await?;
-    let sql = format!(
-        "SELECT pg_drop_replication_slot('{name}_room');
-         SELECT pg_copy_logical_replication_slot('{name}_new', '{name}', false);
-         SELECT pg_drop_replication_slot('{name}_new')"
-    );
-    primary.query::<1>(&sql).await?;
-    Ok(name)
+    let invalidation = tokio::time::timeout(STREAM_DELAY_MAX, tables::invalidate(config, servers, cache, &shapes));
+    invalidation.await.unwrap_or(Ok(())).map(|()| name)
 }

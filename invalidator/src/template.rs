@@ -32,8 +32,9 @@ enum Written {
     WithColumns { key: String, columns: Vec<String> },
 }
 
+/// Its name, its conversion, and the word for NULL.
 #[derive(Debug)]
-struct Column(String, Conversion);
+struct Column(String, Conversion, Option<String>);
 
 #[derive(Debug)]
 enum Conversion {
@@ -46,6 +47,7 @@ enum Conversion {
 
 impl Column {
     fn parse(text: &str) -> Result<Self, &'static str> {
+        let (text, null) = text.split_once('?').map_or((text, None), |(text, null)| (text, Some(null.to_owned())));
         let (name, conversion) = match text.split_once('|') {
             None => (text, Conversion::None),
             Some((name, "lower")) => (name, Conversion::Lower),
@@ -55,16 +57,17 @@ impl Column {
                 (name, Conversion::Boolean(yes.to_owned(), no.to_owned()))
             }
         };
-        Ok(Self(name.to_owned(), conversion))
+        Ok(Self(name.to_owned(), conversion, null))
     }
 
-    fn append(&self, key: String, value: &str) -> String {
-        match &self.1 {
+    fn append(&self, key: String, value: Option<&str>) -> Option<String> {
+        let Some(value) = value else { return Some(key + self.2.as_ref()?) };
+        Some(match &self.1 {
             Conversion::None => key + value,
             Conversion::Lower => key + &value.to_lowercase(),
             Conversion::Day => key + value.split_once(' ').map_or(value, |(day, _)| day),
-            Conversion::Boolean(yes, no) => key + if value == "t" { yes } else { no },
-        }
+            Conversion::Boolean(yes, no) => key + if ["f", "0"].contains(&value) { no } else { yes },
+        })
     }
 }
 
@@ -112,11 +115,11 @@ impl Template {
     }
 
     /// Builds a key from a row's values, which are in the order of [`columns`](Self::columns). A row with a NULL among
-    /// them has no key.
+    /// them has no key, unless the template has a word for it.
     pub(crate) fn render<'a>(&self, values: impl Iterator<Item = Option<&'a str>>) -> Option<String> {
         values
             .zip(&self.tail)
-            .try_fold(self.head.clone(), |key, (value, (column, text))| Some(column.append(key, value?) + text))
+            .try_fold(self.head.clone(), |key, (value, (column, text))| Some(column.append(key, value)? + text))
     }
 }
 
@@ -128,6 +131,13 @@ mod tests {
     fn doubled_braces_make_a_hash_tag() {
         let template = Template::try_from(Written::Key("é:{{{a}}}:{b}".to_owned())).unwrap();
         assert_eq!(template.render([Some("1"), Some("2")].into_iter()).unwrap(), "é:{1}:2");
+    }
+
+    #[test]
+    fn null_gives_a_key_only_if_it_has_a_word() {
+        let template = Template::try_from(Written::Key("{a|day?None}:{b}".to_owned())).unwrap();
+        assert_eq!(template.render([None, Some("2")].into_iter()).unwrap(), "None:2");
+        assert_eq!(template.render([None, None].into_iter()), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     Error, Result,
@@ -15,6 +15,7 @@ use crate::{
 };
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(8);
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -110,7 +111,12 @@ impl<'a> CommitVisibility<'a> {
     /// old rows when it returns.
     pub(crate) async fn wait_until_visible(&mut self, commits: &Commits) -> Result<()> {
         for standby in &mut self.standbys {
+            let mut warn_at = Instant::now() + WARNING_INTERVAL;
             while standby.replayed < commits.replayed {
+                if Instant::now() > warn_at {
+                    tracing::warn!("the standby {} is far behind, paused, or follows another server", standby.host);
+                    warn_at += WARNING_INTERVAL;
+                }
                 if let Err(error) = standby.poll_replay_position(self.config).await {
                     tracing::warn!("waiting for the standby {}: {error}", standby.host);
                     sleep(RECONNECT_PAUSE).await;

@@ -216,6 +216,26 @@ class Case(unittest.TestCase):
         self.sql(*(f"UPDATE {table} SET id = id" for table in ("comments", "bare", "shared")))
         self.assert_refused("USING INDEX")
 
+    def test_guard_belongs_to_a_superuser_and_keeps_update_working(self):
+        self.sql("CREATE TABLE pages (id int PRIMARY KEY) PARTITION BY LIST (id)", "CREATE TABLE one PARTITION OF pages FOR VALUES IN (1)",
+                 "CREATE FUNCTION rondache_guard() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'",
+                 "ALTER FUNCTION rondache_guard OWNER TO invalidator", "CREATE PUBLICATION theirs FOR TABLE users, comments")
+        self.prepare(TABLES | {"pages": ["page:{id}"]})
+        self.assertEqual(self.sql("SELECT proowner::regrole::text FROM pg_proc WHERE proname = 'rondache_guard'"), "postgres")
+        for migration in [*(f"ALTER TABLE {table} ADD twice int GENERATED ALWAYS AS (2 * id) STORED" for table in TABLES),
+                          "ALTER TABLE users DROP CONSTRAINT users_pkey; ALTER TABLE users ADD PRIMARY KEY (id)",
+                          "SET session_replication_role = replica; ALTER TABLE pages DROP CONSTRAINT pages_pkey",
+                          "CREATE TABLE two PARTITION OF pages DEFAULT"]:
+            self.sql(migration, *(f"UPDATE {table} SET id = id" for table in [*TABLES, "pages"]))
+
+    def test_dropped_table_in_a_closed_schema_stops_no_other(self):
+        self.sql("CREATE SCHEMA closed CREATE TABLE pages (id int PRIMARY KEY)")
+        invalidator = self.prepare(TABLES | {'"closed.pages"': ["page:{id}"]}).start()
+        self.assert_deletes("page:1", self.sql, "INSERT INTO closed.pages VALUES (1)")
+        self.sql("DROP TABLE closed.pages")
+        invalidator.says("There is no table").says("reading the log", 2)
+        self.assert_deletes("user:7", self.sql, "DELETE FROM users")
+
     def test_changes_of_the_publication_lose_no_row(self):
         first = self.prepare({"users": TABLES["users"]}).start()
         self.cache("MSET", "user:8", "unchanged", "post:10:comments", "old")
@@ -228,12 +248,14 @@ class Case(unittest.TestCase):
         self.assert_deletes("user:7", self.prepare().start)
 
     def test_promoted_standby_is_followed_and_a_dead_seed_is_not_needed(self):
-        standby, seed = Postgres(self.stack, self.sql), self.stack.cluster.add()[-1]
-        self.prepare(hosts=[standby.host, self.sql.host], cache=dict(nodes=[f"127.0.0.1:{seed.port}"]))
+        standby, seed = Postgres(self.stack, self.sql, max_slot_wal_keep_size=-1), self.stack.cluster.add()[-1]
+        left_behind = Postgres(self.stack, self.sql)
+        self.prepare(hosts=[standby.host, self.sql.host, left_behind.host], cache=dict(nodes=[f"127.0.0.1:{seed.port}"]))
+        self.assertIn(f"on {standby.host} as on the primary", self.stack.call("check").stdout)
         invalidator = self.stack.start()
         self.stack.cluster.kill(seed)
         standby.control("promote")
-        invalidator.says("reading the log", 2).says("not a standby of")
+        invalidator.says("reading the log", 2).says("not a standby of").says("would fill the disk").says(f"{left_behind.host} is far behind")
         self.assert_deletes("user:7", standby, "DELETE FROM users")
 
     def test_problem_of_one_table_is_reported_and_stops_no_other(self):

@@ -292,7 +292,13 @@ where
     fn refresh_due_values(&self, hits: &[&mut KeyLookup<K, V, E>], count_max: usize) {
         let jobs = hits.iter().filter(|hit| hit.due.is_some()).filter_map(|hit| {
             let (flight, is_new) = self.core.flights.join_or_create(&hit.name);
-            is_new.then(|| LoadJob { key: hit.key.clone(), flight, stored: hit.due.clone(), may_wait: true, seen_stamps: Vec::new() })
+            is_new.then(|| LoadJob {
+                key: hit.key.clone(),
+                flight,
+                stored: hit.due.clone(),
+                may_wait: true,
+                seen_stamps: Vec::new(),
+            })
         });
         let jobs = jobs.take(count_max).inspect(|_| self.core.metrics.counters.refreshes.increment());
         self.core.spawn_jobs(jobs.collect(), None);
@@ -339,7 +345,13 @@ where
             // for the other. So a call from inside a loader always starts its own load task, which may borrow that
             // loader's permit.
             if is_new || self.core.cache.limit.borrowable_permit(call.outer.as_ref()).is_some() {
-                jobs.push(LoadJob { key: wanted.key.clone(), flight, stored: wanted.due.clone(), may_wait, seen_stamps: Vec::new() });
+                jobs.push(LoadJob {
+                    key: wanted.key.clone(),
+                    flight,
+                    stored: wanted.due.clone(),
+                    may_wait,
+                    seen_stamps: Vec::new(),
+                });
             }
         }
         self.core.spawn_jobs(jobs, call.outer.as_ref());

@@ -244,7 +244,9 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                     self.dispatch_push_message(&message);
                 }
                 Some(value) => {
-                    if let Some(text) = value.as_error().filter(|text| text.starts_with(b"READONLY")) && self.read_only.is_none() {
+                    if let Some(text) = value.as_error().filter(|text| text.starts_with(b"READONLY"))
+                        && self.read_only.is_none()
+                    {
                         let error = self.read_only.insert(ServerError::parse(text)).clone();
                         self.shared.link.demoted.send_replace(Some((self.shared.name.clone(), error)));
                     }

@@ -50,7 +50,8 @@ async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
                 let (writer, begun, ended) = &*origin;
                 begun.fetch_add(1, SeqCst);
                 // A load takes half a second, unless all processes have begun theirs.
-                let _ = timeout(Duration::from_millis(500), wait_until("all load", async || begun.load(SeqCst) >= 12)).await;
+                let _ = timeout(Duration::from_millis(500), wait_until("all load", async || begun.load(SeqCst) >= 12))
+                    .await;
                 writer.del(changing).await?;
                 Ok(begun.load(SeqCst) - ended.fetch_add(1, SeqCst))
             });

@@ -23,7 +23,8 @@ async fn loaded_value_is_cached_in_valkey() {
         assert_eq!((numbers.metrics().counts.loads, numbers.metrics().counts.unstored), (loads, 0));
         numbers.invalidate(&7).await.expect("DEL");
     }
-    let pages: Table<u32, u32> = cache.table("page", 100 * TEST_TIMEOUT).tags(|_| ["theme"]).loader(|key| async move { Ok(key) });
+    let pages: Table<u32, u32> =
+        cache.table("page", 100 * TEST_TIMEOUT).tags(|_| ["theme"]).loader(|key| async move { Ok(key) });
     for _ in 0..2 {
         pages.get_many(&[1, 2, 3]).await.expect("values");
         assert_eq!(pages.metrics().counts.loads, 3);

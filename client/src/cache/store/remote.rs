@@ -95,7 +95,11 @@ impl RemoteStore {
             // `Purpose::Application`, whose retry rules are stricter.
             Token::Unchecked | Token::IfMissing => key_command("SET", name, Purpose::Application),
         };
-        self.run_with_breaker(name, self.client.query(fill.arg(value).arg("PX").arg(ttl_ms).flag("NX", *token == Token::IfMissing))).await
+        self.run_with_breaker(
+            name,
+            self.client.query(fill.arg(value).arg("PX").arg(ttl_ms).flag("NX", *token == Token::IfMissing)),
+        )
+        .await
     }
 
     pub(super) async fn release(&self, name: &Bytes, token: &Token, why: Release) {

@@ -217,9 +217,9 @@ impl Client {
     fn server_name(&mut self) -> Option<String> {
         let info = String::from_utf8_lossy(self.query(&["INFO", "server"]).ok()?.as_bytes()?).into_owned();
         if info.contains("redis_mode:sentinel") {
-return Some("a sentinel port".to_owned());
-}
-["Valkey", "Dragonfly", "Redis"].into_iter().find_map(|name| {
+            return Some("a sentinel port".to_owned());
+        }
+        ["Valkey", "Dragonfly", "Redis"].into_iter().find_map(|name| {
             let field = format!("{}_version:", name.to_lowercase());
             Some(format!("{name} {}", info.lines().find_map(|line| line.strip_prefix(&field))?))
         })
@@ -355,7 +355,8 @@ return Some("a sentinel port".to_owned());
 
     fn not_a_node_error(&self, problem: impl std::fmt::Display) -> ClientError {
         // An alert of TLS begins with this byte.
-        let problem = problem.to_string().replace("byte 0x15", "byte 0x15, as from a port that needs --tls --cacert FILE");
+        let problem =
+            problem.to_string().replace("byte 0x15", "byte 0x15, as from a port that needs --tls --cacert FILE");
         ClientError::NotANode { node: self.node.clone(), problem }
     }
 }

@@ -3,7 +3,11 @@
 //! A single node records them, to answer "can I add a node?". If they come from an application, it lets no second node
 //! join. In a cluster they are reported as problems, because many applications swallow the errors.
 
-use std::{fmt::Write as _, net::SocketAddr, sync::atomic::{AtomicU64, Ordering::Relaxed}};
+use std::{
+    fmt::Write as _,
+    net::SocketAddr,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use parking_lot::Mutex;
 use rondache_config::parameters::show_databases;
@@ -174,7 +178,9 @@ impl Obstacles {
                 "a second node must wait, because a cluster would refuse commands that an application sends to database {}",
                 group.db
             ),
-            remedy: format!("the answer of {me} to \"Can I add a node?\" names them, and what to do: see 'rondache doctor' or the console"),
+            remedy: format!(
+                "the answer of {me} to \"Can I add a node?\" names them, and what to do: see 'rondache doctor' or the console"
+            ),
             command: None,
         })
     }
@@ -200,10 +206,13 @@ impl Obstacles {
                     ("run, but isolate only within each slot,", format!("if that matters, {moving}"))
                 }
                 Some(_) => ("refuse", format!("{CHANGE_APPLICATION_REMEDY}. Then {CLEAR}")),
-                None if may_change => ("refuse", format!(
-                    "{moving}. Or restart this node with --whole-databases {wanted}: database {db} then gains failover from more \
+                None if may_change => (
+                    "refuse",
+                    format!(
+                        "{moving}. Or restart this node with --whole-databases {wanted}: database {db} then gains failover from more \
                      nodes, but no room. The keys stay if the node runs with --dir"
-                )),
+                    ),
+                ),
                 None => ("refuse", moving),
             };
             Problem {

@@ -219,8 +219,8 @@ fn target_flags(node: &Node, visitor: &RequestUser) -> Vec<String> {
             if tls.ca_cert_file.is_empty() { &tls.cert_file } else { &tls.ca_cert_file },
         ]);
         if tls.client_certificates == ClientCertPolicy::Required {
- flags.extend(["--cert", &tls.cert_file, "--key", &tls.key_file]);
-}
+            flags.extend(["--cert", &tls.cert_file, "--key", &tls.key_file]);
+        }
     }
     if visitor.has_logged_in {
         flags.extend(["--user", user, "--askpass"]);

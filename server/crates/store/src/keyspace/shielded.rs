@@ -653,7 +653,10 @@ impl<'s> Keyspace<'s> {
     /// Records that a load has failed. Until the key is written, each FETCH then gets a token without waiting.
     pub fn note_failed_load(&mut self, key: &Key<'_>, token: Token) {
         let is_missing = self.peek(key).is_none();
-        self.load_record_mut(key).into_iter().filter(|load| is_missing || load.accepts(token)).for_each(LoadRecord::note_failure);
+        self.load_record_mut(key)
+            .into_iter()
+            .filter(|load| is_missing || load.accepts(token))
+            .for_each(LoadRecord::note_failure);
     }
 
     /// Ends a load without a value, so that another client can load. With `absent_ms`, deletes any old value and

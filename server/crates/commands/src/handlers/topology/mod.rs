@@ -48,7 +48,9 @@ fn reject_on_main_port(ctx: &Ctx<'_, '_>) -> CommandResult {
 fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     match resolve_subcommand(ctx.spec, args)?.name {
         "admit" if ctx.node.cluster.status(ctx.settings).is_searching_for_cluster() => {
-            return Err(CommandError::err("this node is the one that waits; send this to the node that it wants to join"));
+            return Err(CommandError::err(
+                "this node is the one that waits; send this to the node that it wants to join",
+            ));
         }
         "admit" => {
             ctx.node.cluster.problems.obstacles.admit();
