@@ -119,7 +119,7 @@ class Case(unittest.TestCase):
     def make_certificates(self, alt_name):
         for name in ("server", "other"):
             self.sql.run("openssl", "req", "-x509", "-newkey=ec", "-pkeyopt=ec_paramgen_curve:P-256", "-noenc", f"-subj=/CN={name}",
-                         f"-addext=subjectAltName={alt_name}", 
+                         f"-addext=subjectAltName={alt_name}",
                          f"-keyout={name}.key", f"-out={name}.crt")
 
     def test_cache_with_tls_and_a_password(self):

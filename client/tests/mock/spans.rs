@@ -234,7 +234,7 @@ async fn loader_runs_in_the_span_of_its_request_and_a_hidden_failure_is_logged_o
             tracing::Instrument::instrument(rows.get(&7), tracing::info_span!("request")).await.ok(),
             Some(1_u8)
         );
-        tokio::time::sleep(ttl * 3 / 10).await;
+        tokio::time::advance(ttl * 3 / 10).await;
     }
     assert_eq!(*spans.lock(), ["request"]);
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rondache_client::{SubscriptionEvent, cache::TableError};
 use tokio::{
-    sync::{Barrier, Notify},
+    sync::{Barrier, Notify, watch},
     time::timeout,
 };
 
@@ -43,22 +43,24 @@ async fn processes_do_not_fail_in_turn() {
 async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
     for changing in ["row:7", "tag:all"] {
         let (node, mut calls) = (TestNode::start(), JoinSet::new());
-        let origin = Arc::new((node.client().await, AtomicU64::new(0), AtomicU64::new(0)));
+        let origin = Arc::new((node.client().await, watch::Sender::new(0)));
         for _ in 0..12 {
             let table = cache_with_own_client(node.client_builder()).await.table("row", TTL).tags(|_| ["all"]);
             let rows: Table<u64, u64> = table.loader_with(origin.clone(), move |origin, _| async move {
-                let (writer, begun, ended) = &*origin;
-                begun.fetch_add(1, SeqCst);
-                // A load takes half a second, unless all processes have begun theirs.
-                let _ = timeout(Duration::from_millis(500), wait_until("all load", async || begun.load(SeqCst) >= 12))
-                    .await;
+                let (writer, running) = &*origin;
+                running.send_modify(|count| *count += 1);
+                // A load takes half a second, unless three run at once.
+                let is_one_of_three =
+                    timeout(Duration::from_millis(500), running.subscribe().wait_for(|count| *count >= 3))
+                        .await
+                        .is_ok();
                 writer.del(changing).await?;
-                Ok(begun.load(SeqCst) - ended.fetch_add(1, SeqCst))
+                running.send_modify(|count| *count -= 1);
+                Ok(is_one_of_three.into())
             });
             calls.spawn(async move { rows.get(&7).await.unwrap() });
         }
-        let at_once = calls.join_all().await;
-        assert!(at_once.iter().any(|loads| *loads > 2), "{changing}: {at_once:?}");
+        assert!(calls.join_all().await.contains(&1), "{changing}");
     }
 }
 

@@ -252,7 +252,8 @@ mod tests {
                 pod.name = letter.repeat(name_len);
             }
             let text = status(&pods);
-            assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+            // A command must stay on one line, so that it can be pasted.
+            assert!(text.lines().all(|line| line.chars().count() <= 80 || line.starts_with("    rondache ")), "{text}");
             for head in ["ADDRESS", "STATE", "ZONE", "SHARE", "VERSION", "SLOTS", "REPLICAS", "KEYS", "MEMORY", "LAG"] {
                 assert_eq!(text.matches(head).count(), 1, "{head} in {text}");
             }

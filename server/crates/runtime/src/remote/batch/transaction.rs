@@ -427,7 +427,7 @@ mod tests {
     fn unit_of_the_watched_slot_decides_for_all() {
         let lines = ["SET a 1", "SET b 1"];
         let mut remote = start_transaction(&lines, Some("w"));
-        assert_eq!((remote.items[0].slot, remote.items[0].request_options.client), (slot_of(b"w"), 7));
+        assert_eq!((remote.items[0].slot, remote.items[0].request_options.is_watched), (slot_of(b"w"), true));
         reply_to_requests(&mut remote, 0, &["*-1\r\n"]);
         assert!(!remote.start_stage());
         assert_eq!(assembled_reply(&remote), "*-1 ");
