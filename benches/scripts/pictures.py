@@ -32,6 +32,8 @@ SLOTS = 16384
 TTL_S, WATCH_S, STEP_S = 300, 660, 5
 # Okabe and Ito's colours, which differ without colour vision, too.
 COLOURS = ["#d55e00", "#0072b2", "#009e73", "#e6b800"]
+# For curves: grey without jitter, and the blues of Rondache with it.
+SHADES = ["#8c959f", "#0072b2", "#56b4e9"]
 cleanup = contextlib.ExitStack()
 
 
@@ -78,11 +80,11 @@ def plot(title, x_label, x_ticks, y_ticks, series):
     shapes += [text(x_of(x), 300, x) for x in x_ticks]
     for y in y_ticks:
         shapes += [line([(left, y_of(y)), (left + width, y_of(y))], "#ddd", 1), text(left - 8, y_of(y) + 5, f"{y:,}", "end")]
-    return shapes + [line([(x_of(x), y_of(y)) for x, y in points], colour, 2) for points, colour in zip(series, COLOURS)]
+    return shapes + [line([(x_of(x), y_of(y)) for x, y in points], colour, 2) for points, colour in zip(series, SHADES)]
 
 
-def save(name, shapes, legend=(), height=375):
-    for at, (label, colour) in enumerate(zip(legend, COLOURS)):
+def save(name, shapes, legend=(), height=375, colours=COLOURS):
+    for at, (label, colour) in enumerate(zip(legend, colours)):
         x = 70 + at * 760 / len(legend)
         shapes += [line([(x, 350), (x + 20, 350)], colour, 8), text(x + 28, 355, label, "start")]
     head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 860 {height}" font-family="sans-serif" font-size="14" fill="#222">'
@@ -180,7 +182,7 @@ def avalanche():
     title = f"Queries a second at the database: {len(KEYS):,} keys with a TTL of {TTL_S} s, under ttl-jitter-keys all"
     series = [[((at + 0.5) * STEP_S, count / STEP_S) for at, count in enumerate(misses)] for misses in runs.values()]
     shapes = plot(title, "seconds since the keys were written", range(0, WATCH_S + 1, 60), range(0, 10_001, 2000), series)
-    save("avalanche.svg", shapes, runs)
+    save("avalanche.svg", shapes, runs, colours=SHADES)
 
 
 def watch_forecast(prefix, follows):

@@ -146,7 +146,7 @@ fn advised_commands_work_as_printed() {
     let first = &mut operator.start_node(0);
     first.wait_ready();
     let mut link = operator.connect();
-    let mut use_two_slots = || (0..12).for_each(|_| call::<()>(&mut link, "LMOVE a b LEFT LEFT"));
+    let use_two_slots = || (0..12).for_each(|_| call::<()>(&mut operator.connect(), "LMOVE a b LEFT LEFT"));
     use_two_slots();
     operator.mend(first, "doctor", "a cluster would refuse");
     use_two_slots();

@@ -6,6 +6,7 @@ use std::fmt::{self, Write as _};
 use rondache_advice::{
     Advice, KeyFamilyStats, Recommendation, ScenarioSize, format_bytes, format_count, format_percent,
 };
+use rondache_status::problems::Problem;
 
 use crate::{
     Target,
@@ -23,13 +24,21 @@ const FAMILIES_MAX: usize = 12;
 /// The node cannot be reached, refuses, or is in no cluster.
 pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
     let (mut client, target) = Client::connect_or_find_demo(target)?;
-    if client.status().is_ok_and(|status| status.is_searching_for_cluster()) {
+    let status = client.status().ok();
+    if status.as_ref().is_some_and(|status| status.is_searching_for_cluster()) {
         return Err(ClientError::NoCluster);
     }
     let advice: Advice = client.query_json("ADVISE")?;
     let printed = match is_json {
         true => print(&(serde_json::to_string(&advice).unwrap_or_default() + "\n")),
-        false => print_sentences(&render_advice(&advice, &target).unwrap_or_default()),
+        false => {
+            // Such as a longer `WAIT`, if an advised rule was not enough.
+            let hints = status
+                .iter()
+                .flat_map(|status| &status.hints)
+                .map(|hint| format!("\nnote: {}", render_problem(hint, &target)));
+            print_sentences(&(render_advice(&advice, &target).unwrap_or_default() + &String::from_iter(hints)))
+        }
     };
     printed.map_err(ClientError::Output)
 }
@@ -95,6 +104,10 @@ pub(crate) fn avalanche_advice(advice: &Advice) -> impl Iterator<Item = &Recomme
 
 pub(crate) fn render_recommendation(Recommendation { text, command, .. }: &Recommendation, target: &Target) -> String {
     format!("{text}\n{}", command.as_ref().map(|command| target.advise(command)).unwrap_or_default())
+}
+
+pub(crate) fn render_problem(Problem { what, remedy, command }: &Problem, target: &Target) -> String {
+    format!("{what}\n  → {remedy}\n{}", command.as_ref().map(|command| target.advise(command)).unwrap_or_default())
 }
 
 fn family_row(family: &KeyFamilyStats) -> [String; 8] {

@@ -18,7 +18,7 @@ use rondache_status::{
 
 use crate::{
     Target,
-    advise::{avalanche_advice, render_recommendation},
+    advise::{avalanche_advice, render_problem, render_recommendation},
     client::{Client, ClientError},
     output::print_sentences,
 };
@@ -61,9 +61,7 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     // Members that have the same problem share a paragraph.
     let mut problems: BTreeMap<Problem, Vec<String>> = BTreeMap::new();
     found.into_iter().for_each(|(name, problem)| problems.entry(problem).or_default().push(name));
-    let render = |Problem { what, remedy, command }: &Problem| {
-        format!("{what}\n  → {remedy}\n{}", command.as_ref().map(|it| target.advise(it)).unwrap_or_default())
-    };
+    let render = |problem| render_problem(problem, target);
     let mut text = format!("cluster {}, members checked: {}\n", status.cluster_name, members.len());
     text.extend(problems.iter().map(|(problem, names)| format!("\n{}: {}", names.join(", "), render(problem))));
     text.extend(hints.iter().map(|hint| format!("\nnote: {}", render(hint))));

@@ -136,6 +136,12 @@ pub fn parse(
         let message = format!("there is no command '{first}'\n\n  tip: {tip}");
         return Err(clap_command().error(ErrorKind::InvalidSubcommand, message).into());
     }
+    // Otherwise `rondache -h HOST status` would print the help, and pass as a health check.
+    let names_tool = |at: usize| args.get(at).is_some_and(|arg| clap_command().find_subcommand(arg).is_some());
+    if first == "-h" && args.len() > 2 || ["-p", "-a", "--node"].contains(&first) && names_tool(3) {
+        let message = "the command comes first, as in 'rondache status -h HOST -p PORT'";
+        return Err(clap_command().error(ErrorKind::UnknownArgument, message).into());
+    }
     // A tool's `-h` names a host, as that of redis-cli does. With nothing behind it, it asks for help.
     if let Some(last) = args.last_mut().filter(|last| is_tool && *last == "-h") {
         *last = "--help".into();
@@ -465,7 +471,11 @@ mod tests {
     fn habits_of_other_tools_work_or_get_a_tip() {
         let Ok(Invocation::Doctor(target)) = parsed(&["doctor", "-h", "::1", "-p", "7", "-a", "pw"]) else { panic!() };
         assert_eq!(target.advise(&AdvisedCommand::Leave).trim(), "rondache leave --node '[::1]:7' --askpass");
-        for (args, text) in [(&["doctor", "-h"][..], "--askpass"), (&["backup"], "rondache export")] {
+        for (args, text) in [
+            (&["doctor", "-h"][..], "--askpass"),
+            (&["backup"], "rondache export"),
+            (&["-h", "a", "status"], "comes first"),
+        ] {
             assert!(parsed(args).is_err_and(|error| error.to_string().contains(text)), "{args:?}");
         }
     }

@@ -59,9 +59,7 @@ pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
         AdminCommand::Call { target, words, .. } => print(&(call(target, words)? + "\n")).map_err(ClientError::Output),
         AdminCommand::Admit(target) => {
             Client::connect(target)?.query(&["RONDACHE", "ADMIT"])?;
-            print_line(
-                "a second node may join within five minutes; 'rondache doctor' names the commands that fail then",
-            );
+            print_line("a second node may join within five minutes");
             Ok(())
         }
         AdminCommand::Leave(target, timeout) => leave(target, *timeout),
@@ -82,7 +80,7 @@ pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
         }
         AdminCommand::Weight(target, Some(weight)) => {
             Client::connect(target)?.query(&["RONDACHE", "WEIGHT", weight])?;
-            print_line(&format!("{} has the weight {weight} now; 'rondache status' shows what moves", target.node));
+            print_line(&format!("{} has the weight {weight} now, and slots begin to move", target.node));
             Ok(())
         }
     }
