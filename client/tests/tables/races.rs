@@ -194,7 +194,9 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         });
         let mut processes = Vec::new();
         for number in 0..PROCESSES {
-            let client = proxy.builder().deadline(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT).build().await.unwrap();
+            // A FETCH that timed out on a starved machine would leave its lease to a connection that lives on.
+            let builder = proxy.builder().deadline(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT);
+            let client = builder.connect_timeout(TEST_TIMEOUT).build().await.unwrap();
             let cache = Cache::builder().read_timeout(TEST_TIMEOUT).loads_max(1 + world.random_below(4)).build(client);
             processes.push(Process::new(number, &cache, world.clone()));
         }
