@@ -108,7 +108,7 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     }
 }
 
-/// What an instance remembers when it begins anew.
+/// State that the invalidator keeps when it reconnects.
 #[derive(Default)]
 struct Instance<'a> {
     /// Kept, because it knows all nodes, and the file may name only one that has died.

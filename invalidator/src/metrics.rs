@@ -72,7 +72,7 @@ fn lag_seconds() -> u64 {
     WAL_SAMPLES.lock().unwrap_or_else(PoisonError::into_inner).front().map_or(0, |(_, at)| at.elapsed().as_secs())
 }
 
-/// What is wrong although the invalidator reads the log: for each source, a script with SQL comments and remedies.
+/// Problems that do not stop replication, by source. Each source has an SQL script that explains and fixes them.
 #[derive(Default)]
 pub(crate) struct Problems(RefCell<BTreeMap<&'static str, Vec<String>>>);
 

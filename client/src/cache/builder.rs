@@ -11,7 +11,7 @@ use super::{
 };
 use crate::runtime::clamp_duration;
 
-/// What a loader returns: a future of `Result<V, E>` that can run in a task of its own.
+/// The future that a loader returns. It yields `Result<V, E>`, and runs in its own task.
 #[diagnostic::on_unimplemented(
     message = "a loader must return a future of `Result<{V}, {E}>`, not `{Self}`",
     note = "write `|key| async move {{ Ok(…) }}`, or pass an `async fn` that takes the key by value",

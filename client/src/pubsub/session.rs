@@ -35,7 +35,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// connection, and the node may close it.
 const BUFFERED_MESSAGES_MAX: usize = 1024;
 
-/// What a subscription shares with its task and its connection.
+/// State shared by a subscription, its task and its connection.
 #[derive(Default)]
 pub(super) struct Mailbox {
     pub(super) state: Mutex<MailboxState>,

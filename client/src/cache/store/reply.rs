@@ -34,6 +34,6 @@ pub(crate) enum Release {
     Unused,
     /// The other processes then load at once, and do not fail one after the other.
     Failed,
-    /// The node then grants no lease for a second, so that nobody waits for a value that never arrives.
+    /// The node then grants no lease for one second, so other callers load the value instead of waiting.
     Unstorable,
 }

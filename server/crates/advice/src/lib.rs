@@ -307,7 +307,7 @@ pub struct ReportContext<'a> {
     pub now_ms: u64,
     /// The flags of one more node.
     pub join_flags: Vec<String>,
-    /// What else such a node needs, as sentences that each follow a blank.
+    /// Further instructions for the joining node. Each sentence starts with a space.
     pub join_hint: &'a str,
 }
 

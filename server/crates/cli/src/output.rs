@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use indicatif::HumanCount;
 use rustix::termios::{self, LocalModes, OptionalActions};
 
-/// What is before an advised command. Such a line is never broken, so that it can be pasted.
+/// The indentation of an advised command. Lines with it are never wrapped, so they can be pasted.
 pub(crate) const COMMAND_INDENT: &str = "    ";
 
 /// Prints `text` as it is.

@@ -43,7 +43,7 @@ pub struct SavedCluster {
     pub dir_id: Option<u64>,
     /// The other members.
     pub members: Vec<SavedMember>,
-    /// What the clients of a single node have done that a cluster refuses.
+    /// Commands that clients ran on this single node, and that a cluster would refuse.
     #[serde(default)]
     pub obstacles: Vec<ObstacleGroup>,
 }

@@ -140,7 +140,7 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
 pub struct Growth {
     /// The question with its answer, as a line of text.
     pub answer: String,
-    /// What the node's clients do that a cluster would refuse, or run differently.
+    /// Commands in use on this node that a cluster would refuse, or run differently.
     pub obstacles: Vec<Problem>,
 }
 
