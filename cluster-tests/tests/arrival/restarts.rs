@@ -421,6 +421,21 @@ fn node_with_the_keys_is_awaited_although_a_former_member_has_its_address() {
 }
 
 #[test]
+fn node_that_leaves_while_the_last_member_returns_hands_over_its_keys() {
+    let mut cluster = start_filled_cluster(3, &["--replicas", "0"]);
+    stop(&mut cluster, &[0, 1, 2]);
+    (0..2).for_each(|at| cluster.restart(at));
+    cluster.nodes[1].wait_until("awaits the third", |node| node.log().contains("requests wait for 1 more nodes"));
+    cluster.nodes[1].terminate();
+    cluster.nodes[1].wait_until("leaves", |node| node.log().contains("leaving:"));
+    cluster.restart(2);
+    assert!(cluster.nodes[1].wait().success());
+    cluster.restart(1);
+    cluster.wait_settled(3);
+    assert_key_count(&cluster.nodes[0], KEYS);
+}
+
+#[test]
 fn stop_while_one_node_has_loaded_and_another_has_not_keeps_all_keys() {
     let mut cluster = start_filled_cluster(2, &[]);
     let mut wire = cluster.nodes[0].connect_raw();

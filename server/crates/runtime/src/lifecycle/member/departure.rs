@@ -89,8 +89,9 @@ impl Coordination {
     /// Advances a leave. Ends the node when its slots and clients have moved, or when the transfers are stuck. If no
     /// member stays, runs the stop of the whole cluster instead.
     pub(super) fn tick_departure(&mut self) {
+        let goes_on = !self.node.shutdown.is_cancelled() && !self.must_finish_restart();
         // Return early unless the node is leaving, because `count_slots_blocking_leave` scans every slot.
-        let Some(departure) = self.departure.as_mut().filter(|_| !self.node.shutdown.is_cancelled()) else { return };
+        let Some(departure) = self.departure.as_mut().filter(|_| goes_on) else { return };
         let (me, held) = (self.node.cluster.identity, self.coordinator.count_slots_blocking_leave());
         let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;
         let stayed: Vec<_> =

@@ -116,7 +116,7 @@ impl Coordination {
         let has_keys = restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.has_loaded;
         // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
         let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members();
-        restart.is_vacant && has_keys && may_have_begun
+        restart.is_vacant && has_keys && may_have_begun && !self.stop.has_stopped_serving()
     }
 
     pub(super) fn on_snapshot_offer(&mut self, from: Identity, offer: Offer) {
@@ -126,11 +126,17 @@ impl Coordination {
     }
 
     pub(super) fn tick_restart(&mut self) {
-        let restart = &mut self.restart;
-        // Do not go on with the restart if the node is leaving before it has served. Its snapshot then stays valid.
-        if !restart.is_vacant || self.departure.is_some() && self.node.snapshots.is_restarting() {
+        if !self.restart.is_vacant {
             return;
         }
+        // A node that leaves before it has served keeps its snapshot, unless the wait for members ends meanwhile.
+        if self.departure.is_some() && self.node.snapshots.is_restarting() {
+            self.update_member_wait();
+            if !self.must_finish_restart() {
+                return;
+            }
+        }
+        let restart = &mut self.restart;
         // Send no `Offer` until a standalone `dump.rdb` is loaded. That file provides all slots, which an `Offer`
         // cannot express. A joining node waits for the missing offer, and so claims none of the slots meanwhile.
         let has_all = restart.last_run_files.has_standalone_dump_to_load()
@@ -151,16 +157,16 @@ impl Coordination {
             return self.complete_restart();
         }
         restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
-        let is_member_wait_over = self.is_member_wait_over();
+        let is_member_wait_over = self.update_member_wait();
         self.discard_snapshot_if_outdated(!is_member_wait_over);
         if is_member_wait_over {
             self.load_or_claim_own_slots();
         }
     }
 
-    /// Whether all members that may know of snapshots have joined, or the wait for them has timed out. Also updates
-    /// `awaits_members`, and reports a long wait as a problem.
-    fn is_member_wait_over(&self) -> bool {
+    /// Updates `awaits_members`, and reports a long wait as a problem. Returns whether the wait is over: all members
+    /// that may know of snapshots have joined, or the time is up.
+    fn update_member_wait(&self) -> bool {
         let (restart, node) = (&self.restart, &self.node);
         let has_all_offers = self.view.live().all(|member| restart.offers.contains_key(&member.info.identity));
         if !has_all_offers || self.view.members.is_empty() || !node.cluster.catalog.read(Catalog::is_initialized) {
