@@ -48,6 +48,7 @@ use rondache_request::{
     timeout,
 };
 use rondache_system::clock;
+use smallvec::SmallVec;
 
 use super::{
     batch::{
@@ -206,7 +207,9 @@ impl<'e> EntryNode<'e> {
             }
             let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
             self.worker.links.dispatch(key, routing, now, &mut local_indexes);
-            self.run_requests_locally(key, &local_indexes, now);
+            if !local_indexes.is_empty() {
+                self.run_requests_locally(key, &local_indexes, now);
+            }
             local_indexes.clear();
             self.worker.local_indexes = local_indexes;
         }
@@ -253,7 +256,7 @@ impl<'e> EntryNode<'e> {
         let Some(mut remote) = self.worker.links.check_out_batch(key) else { return };
         // If the process was frozen while the requests waited, other nodes may have taken over its slots. Run nothing
         // until the node has checked that it still owns them.
-        let may_run = local_indexes.is_empty() || self.node.cluster.guard.may_run_requests(clock::boot_ms());
+        let may_run = self.node.cluster.guard.may_run_requests(clock::boot_ms());
         let mut rest = if may_run { local_indexes } else { &[] };
         self.worker.runner.tools.scratch.clear();
         while let Some((first, others)) = rest.split_first() {
@@ -636,20 +639,21 @@ fn push_split_command(
 ) {
     let keys = keys_by_slot(executor.ks.database(), args, split);
     let gather = remote.gathers.len() as u16;
-    let mut parts = 0;
-    for of_slot in keys.chunk_by(|(a, _), (b, _)| a == b) {
-        let Some((slot, _)) = of_slot.first() else { continue };
-        let new_request = NewRequest { slot: *slot, ..new_request };
+    // This node's own parts follow each other, so that they run as one batch.
+    let (own, others): (SmallVec<[_; 16]>, SmallVec<[_; 16]>) =
+        keys.chunk_by(|(a, _), (b, _)| a == b).partition(|of_slot| executor.node.cluster.routing.is_mine(of_slot[0].0));
+    let mut places = Vec::with_capacity(keys.len());
+    for of_slot in own.iter().chain(&others) {
+        let new_request = NewRequest { slot: of_slot[0].0, ..new_request };
         let new_request =
             if reads_replica { target_replica_if_possible(executor, new_request, remote) } else { new_request };
         remote.push(new_request, Some(gather), |requests| write_subrequest_for_slot(args, split, of_slot, requests));
-        parts += 1;
+        places.extend(of_slot.iter().map(|(_, key)| key));
     }
     mark_slots_refused(&mut executor.scratch.refused, &keys);
-    let places = if split.merge == Merge::Positions { keys.iter().map(|(_, key)| *key).collect() } else { Vec::new() };
     remote.gathers.push(SplitCommand {
         merge: split.merge,
-        parts,
+        parts: own.len() + others.len(),
         places,
         is_resp3: new_request.request_options.is_resp3,
     });

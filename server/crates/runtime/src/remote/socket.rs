@@ -86,8 +86,12 @@ async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> 
         stream = connect(node, peer) => stream?,
         () = peer_is_dead => return Err(io::ErrorKind::HostUnreachable.into()),
     };
-    let mut socket = Socket { node: node.clone(), peer, stream, inbox: FrameReassembler::new(node) };
-    std::future::poll_fn(|cx| with_worker(|worker| socket.poll(cx, worker))).await
+    let mut socket =
+        Socket { node: node.clone(), peer, stream, inbox: FrameReassembler::new(node), has_yielded: false };
+    loop {
+        std::future::poll_fn(|cx| with_worker(|worker| socket.poll(cx, worker))).await?;
+        tokio::task::yield_now().await;
+    }
 }
 
 /// Closes with RST, so that the kernel drops what the peer has not received. Otherwise it would retry for minutes, and
@@ -101,10 +105,15 @@ struct Socket {
     peer: PeerIndex,
     stream: BusStream,
     inbox: FrameReassembler,
+    /// Whether the queued frames have already waited for further ones.
+    has_yielded: bool,
 }
 
 impl Socket {
-    /// Handles received frames, then sends what is queued. Returns `Ready` only when the link must end.
+    /// Handles received frames, then sends what is queued. Returns an error if the link must end.
+    ///
+    /// A write wakes the peer, which costs as much as ten requests. So if several batches wait, this first returns `Ok`:
+    /// the worker must read its ready sockets once more, and their requests join the write.
     fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
         let (node, peer) = (&self.node, self.peer);
         let mut reads = 0;
@@ -124,6 +133,11 @@ impl Socket {
                 cx.waker().wake_by_ref();
                 break;
             }
+        }
+        self.has_yielded =
+            !self.has_yielded && worker.links.waiting_batch_count() > 1 && !worker.links.queued(peer).is_empty();
+        if self.has_yielded {
+            return Poll::Ready(Ok(()));
         }
         loop {
             let queued = worker.links.queued(peer);

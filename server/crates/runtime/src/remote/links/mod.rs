@@ -1,8 +1,8 @@
 //! A worker's links to the other nodes, and the batches of its connections that wait for them.
 //!
 //! All of this belongs to one worker thread: nothing is locked, and no other thread is woken. Connections append frames
-//! to a link's queue. The link's task runs after them in the same turn of the runtime and sends the whole queue with
-//! one write. The logic is separate from the sockets: it only sees bytes.
+//! to a link's queue. The link's task runs after them, and sends the whole queue with one write. The logic is
+//! separate from the sockets: it only sees bytes.
 
 mod merging;
 #[cfg(test)]
