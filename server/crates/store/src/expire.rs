@@ -32,6 +32,10 @@ const CHUNK_FIELDS_PER_HASH_MAX: usize = 32;
 /// have expired keys, and must not starve the others.
 const CHUNKS_PER_SHARD_VISIT_MAX: usize = 2048;
 
+/// How often a round also frees old write ids and changes. That costs several cache misses in each shard, and a shard
+/// that gets writes drops them by itself.
+const TRIM_INTERVAL_MS: u64 = 900;
+
 /// A deadline at most this far ahead sets [`SweepResult::expires_soon`].
 pub const EXPIRES_SOON_MS: u64 = 2_500;
 
@@ -58,11 +62,18 @@ pub struct Sweeper {
     chunks: usize,
     /// The expired keys of a chunk: their concatenated names, and their lengths.
     due: (Vec<u8>, Vec<usize>),
+    /// When the last round that trims has begun (Unix time in ms), and whether that is the present round.
+    trimmed_ms: u64,
+    is_trimming: bool,
 }
 
 impl Sweeper {
     /// Sweeps one chunk. `ks` has no locked shard, before and after.
     pub fn step(&mut self, ks: &mut Keyspace<'_>) -> SweepResult {
+        if (self.shard, self.chunks) == (0, 0) {
+            self.is_trimming = ks.now_ms().abs_diff(self.trimmed_ms) >= TRIM_INTERVAL_MS;
+            self.trimmed_ms = if self.is_trimming { ks.now_ms() } else { self.trimmed_ms };
+        }
         // Skip a locked shard, so that a long command does not delay the sweep of the other shards.
         let mut swept = if ks.try_hold_shard(self.shard) { self.sweep_shard(ks) } else { SweepResult::default() };
         ks.release();
@@ -83,15 +94,20 @@ impl Sweeper {
             *loads = None;
         }
         let (retention, limits) = (ks.options.retention, ks.store().changes());
-        if let Some(slots) = &mut ks.shard_mut(self.shard).slots {
+        if self.is_trimming
+            && let Some(slots) = &mut ks.shard_mut(self.shard).slots
+        {
             slots.recent.trim(retention);
             slots.trim_changes(limits);
         }
-        if ks.command_context.role == ExpiryRole::Replica || ks.shard(self.shard).owned_slots().is_empty() {
+        if ks.command_context.role == ExpiryRole::Replica {
             return swept;
         }
         for db in 0..ks.shard(self.shard).db_count() {
-            let soon = ks.shard(self.shard).db(db).filter(|db| db.may_have_expired(now_ms + EXPIRES_SOON_MS));
+            let shard = ks.shard(self.shard);
+            let soon = shard
+                .db(db)
+                .filter(|db| db.may_have_expired(now_ms + EXPIRES_SOON_MS) && !shard.owned_slots().is_empty());
             swept.expires_soon |= soon.is_some();
             if !soon.is_some_and(|db| db.may_have_expired(now_ms)) {
                 continue;
