@@ -3,7 +3,8 @@
  *
  *   sandbox.seal(table)                 makes a table readonly, and returns it
  *   sandbox.pcall(f, ...)               pcall as in Redis: an error {err = text} becomes its text
- *   sandbox.raising(f)                  wraps a function of the host, so that it can raise any value
+ *   sandbox.raising(f, places)          wraps a function of the host, so that it can raise any value. The first `places`
+ *                                       arguments that f gets are short strings or nil, which the host can copy cheaply
  *   sandbox.runner(globals, handler)    returns run(script, keys, args): an xpcall with KEYS and ARGV in the sealed globals
  */
 
@@ -72,6 +73,16 @@ static int pcall (lua_State *L) {
   return lua_gettop(L);
 }
 
+/* Inserts nils behind the leading short strings, until these fill so many places. */
+static void pad_short_strings (lua_State *L, int places) {
+  int at = 0, count = lua_gettop(L);
+  while (at < count && ttisstring(L->base + at) && tsvalue(L->base + at)->len <= SANDBOX_SHORT_STRING_MAX) at++;
+  for (int filled = at; at < count && filled < places; filled++) {
+    lua_pushnil(L);
+    lua_insert(L, at + 1);
+  }
+}
+
 /*
  * Calls a function of the host. Rust can raise only userdata, so the function reports a failure by its results: a light
  * userdata that is not null, a value, and how to raise it.
@@ -83,6 +94,7 @@ static int pcall (lua_State *L) {
  */
 static int call_host (lua_State *L) {
   sandbox_work(L, SANDBOX_STEPS_PER_HOST_CALL);
+  pad_short_strings(L, (int)lua_tointeger(L, lua_upvalueindex(2)));
   lua_pushvalue(L, lua_upvalueindex(1));
   lua_insert(L, 1);
   lua_call(L, lua_gettop(L) - 1, LUA_MULTRET);
@@ -95,8 +107,9 @@ static int call_host (lua_State *L) {
 }
 
 static int raising (lua_State *L) {
-  lua_settop(L, 1);
-  lua_pushcclosure(L, call_host, 1);
+  luaL_argcheck(L, luaL_checkint(L, 2) < LUA_MINSTACK, 2, "more places than a call's stack has free");
+  lua_settop(L, 2);
+  lua_pushcclosure(L, call_host, 2);
   return 1;
 }
 

@@ -12,6 +12,9 @@
 /* A call of the host counts as this many instructions, because it may run a slow command. */
 #define SANDBOX_STEPS_PER_HOST_CALL 50
 
+/* The longest string that the host may copy without checking the memory limit. */
+#define SANDBOX_SHORT_STRING_MAX 1024
+
 /* Creates the global table `sandbox`. */
 void sandbox_open (lua_State *L);
 

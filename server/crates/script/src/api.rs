@@ -2,17 +2,17 @@
 
 use std::{cell::RefCell, rc::Rc};
 
-use mlua::{Lua, MultiValue, Table, Value};
+use mlua::{BString, Lua, MultiValue, Table, Value};
 use rondache_protocol::resp::{request::ArgRange, writer::RespVersion};
 use rondache_request::{REDIS_VERSION, args::Args};
-use rondache_vocabulary::number::write_f64;
+use rondache_vocabulary::number::{parse_i64, write_f64};
 
 use crate::{
     convert::{ReplyFieldNames, ReplyReader},
     functions,
     host::{
-        self, Budget, CallbackResult, Failure, SEARCHED_STACK_FRAMES_MAX, available_memory, create_raising_function,
-        create_redis_api_function, return_one, script_source_location, with_host,
+        self, Budget, CallbackResult, Failure, SEARCHED_STACK_FRAMES_MAX, available_memory, create_padded_function,
+        create_raising_function, create_redis_api_function, return_one, script_source_location, with_host,
     },
     json, msgpack, numbers, structs,
     texts::{ScriptCache, hex},
@@ -23,6 +23,10 @@ const BUFFER_KEPT_MAX: usize = 64 * 1024;
 
 /// A line that a script logs is cut after this many bytes, as in Redis.
 const LOG_LEN_MAX: usize = 1024;
+
+/// The leading short strings of a call. Copying one takes a quarter of the instructions that a [`Value`] does.
+type ShortArgs = [Option<BString>; SHORT_ARGS_MAX];
+const SHORT_ARGS_MAX: usize = 4;
 
 /// Buffers for a command's arguments and reply. All calls share them.
 #[derive(Default)]
@@ -37,10 +41,15 @@ impl Buffers {
     ///
     /// # Errors
     /// The arguments are longer than `room` bytes.
-    fn set_args(&mut self, values: &MultiValue, room: usize) -> Result<bool, Failure> {
+    fn set_args(&mut self, short: &ShortArgs, values: &MultiValue, room: usize) -> Result<bool, Failure> {
         self.args.clear();
         self.ranges.clear();
         self.reply.clear();
+        for text in short.iter().flatten() {
+            let start = self.args.len() as u32;
+            self.args.extend_from_slice(text);
+            self.ranges.push(ArgRange { start, end: self.args.len() as u32 });
+        }
         for value in values {
             let start = self.args.len() as u32;
             match value {
@@ -70,14 +79,15 @@ fn run_command(
     lua: &Lua,
     names: &ReplyFieldNames,
     buffers: &mut Buffers,
+    short: &ShortArgs,
     args: &MultiValue,
 ) -> Result<(Value, Value), Failure> {
     let refusal = |text: &[u8]| Ok((Value::Nil, names.counted_error_table(lua, text)?));
-    if args.is_empty() {
+    if short[0].is_none() && args.is_empty() {
         return refusal(b"ERR Please specify at least one argument for this call");
     }
     let room = available_memory(lua);
-    if !buffers.set_args(args, room)? {
+    if !buffers.set_args(short, args, room)? {
         return refusal(b"ERR Command arguments must be strings or integers");
     }
     let Buffers { args, ranges, reply } = buffers;
@@ -85,6 +95,10 @@ fn run_command(
         with_host(|host| host.call(&Args::new(args, ranges), reply, room.saturating_sub(args.len()))).is_some();
     if !has_run {
         return refusal(b"ERR commands can be called by running scripts only");
+    }
+    // The most common reply needs no memory.
+    if let Some(number) = reply.strip_prefix(b":").and_then(|line| parse_i64(line.trim_ascii_end())) {
+        return Ok((Value::Integer(number), Value::Nil));
     }
     host::without_memory_limit(lua, || {
         let value = ReplyReader { lua, names, rest: reply, budget: Budget::new(lua) }.read(0)?;
@@ -155,7 +169,7 @@ fn acl_check_cmd(lua: &Lua, args: MultiValue) -> CallbackResult {
     if args.is_empty() {
         return Err("Please specify at least one argument for this call".into());
     }
-    if !buffers.set_args(&args, available_memory(lua))? {
+    if !buffers.set_args(&ShortArgs::default(), &args, available_memory(lua))? {
         return Err("Command arguments must be strings or integers".into());
     }
     match with_host(|host| host.may_call(&Args::new(&buffers.args, &buffers.ranges))).flatten() {
@@ -211,17 +225,17 @@ pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, opti
     let buffers = Rc::new(RefCell::new(Buffers::default()));
     for (name, raises) in [("call", true), ("pcall", false)] {
         let (buffers, names) = (buffers.clone(), names.clone());
-        let run = move |lua: &Lua, args: MultiValue| {
+        let run = move |lua: &Lua, (name, first, second, third, rest)| {
             let mut buffers = buffers.borrow_mut();
-            let outcome = run_command(lua, &names, &mut buffers, &args);
+            let outcome = run_command(lua, &names, &mut buffers, &[name, first, second, third], &rest);
             buffers.shrink();
             match outcome? {
-                (reply, Value::Nil) => return_reusing_args(args, reply),
+                (reply, Value::Nil) => return_one(reply),
                 (_, error) if raises => Err(Failure::Value(error)),
                 (_, error) => return_one(error),
             }
         };
-        host.raw_set(name, create_raising_function(lua, run)?)?;
+        host.raw_set(name, create_padded_function(lua, SHORT_ARGS_MAX, run)?)?;
     }
     host.raw_set(
         "error_reply",
@@ -248,13 +262,6 @@ pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, opti
     host.raw_set("cmsgpack", msgpack::library(lua)?)?;
     host.raw_set("struct", structs::library(lua)?)?;
     Ok(host)
-}
-
-/// Returns one value, and reuses the allocation of `args` for it.
-fn return_reusing_args(mut args: MultiValue, value: Value) -> CallbackResult {
-    args.clear();
-    args.push_back(value);
-    Ok(args)
 }
 
 /// Converts a version such as `7.4.0` to a number, with one byte for each part.

@@ -245,14 +245,15 @@ impl ResultWriter<'_, '_> {
             self.reply.error(text);
             return Ok(());
         }
-        if table.raw_len() == 0 && self.try_write_typed_table(table, depth)? {
+        let expected = table.raw_len();
+        if expected == 0 && self.try_write_typed_table(table, depth)? {
             return Ok(());
         }
         if let Value::String(text) = table.raw_get::<Value>(&self.names.ok)? {
             self.reply.simple_bytes(&text.as_bytes());
             return Ok(());
         }
-        let (header_at, expected) = (self.reply.len(), table.raw_len());
+        let header_at = self.reply.len();
         self.reply.array(expected);
         let header = header_at..self.reply.len();
         let mut len = 0;

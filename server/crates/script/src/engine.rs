@@ -7,7 +7,9 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState, chunk::ChunkMode};
+use mlua::{
+    Either, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState, chunk::ChunkMode,
+};
 use rondache_request::{args::Args, error::CommandError};
 
 use crate::{
@@ -180,11 +182,9 @@ impl Engine {
 
     /// Creates a table of the arguments from `from` up to `to`.
     fn args_table(&self, args: &Args<'_>, from: usize, to: usize) -> mlua::Result<Table> {
-        let table = self.lua.create_table_with_capacity(to - from, 0)?;
-        for (place, index) in (from..to).enumerate() {
-            table.raw_set(place + 1, self.lua.create_string(args.get(index))?)?;
-        }
-        Ok(table)
+        // mlua pushes a `&str` directly, but first makes a handle for other bytes.
+        let string = |arg| str::from_utf8(arg).map_or_else(|_| Either::Right(LuaString::wrap(arg)), Either::Left);
+        self.lua.create_sequence_from((from..to).map(|index| string(args.get(index))))
     }
 
     /// Creates the tables KEYS and ARGV. The keys begin at argument 3.

@@ -4,7 +4,7 @@
 
 use std::rc::Rc;
 
-use mlua::{Function, LightUserData, Lua, MultiValue, Value};
+use mlua::{FromLuaMulti, Function, LightUserData, Lua, MultiValue, Value};
 use rondache_protocol::resp::writer::RespVersion;
 use rondache_request::args::Args;
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
@@ -107,7 +107,17 @@ pub(crate) fn create_raising_function(
     lua: &Lua,
     run: impl Fn(&Lua, MultiValue) -> CallbackResult + 'static,
 ) -> mlua::Result<Function> {
-    let function = lua.create_function(move |lua, args: MultiValue| {
+    create_padded_function(lua, 0, run)
+}
+
+/// As [`create_raising_function`]. The first `places` arguments of `run` are the caller's leading short strings, padded
+/// with nil. Its other arguments follow.
+pub(crate) fn create_padded_function<A: FromLuaMulti>(
+    lua: &Lua,
+    places: usize,
+    run: impl Fn(&Lua, A) -> CallbackResult + 'static,
+) -> mlua::Result<Function> {
+    let function = lua.create_function(move |lua, args: A| {
         let text = |text: String, how: Value| match lua.create_string(text) {
             Ok(text) => (Value::String(text), how),
             Err(_) => (Value::Nil, Value::Boolean(false)),
@@ -121,7 +131,7 @@ pub(crate) fn create_raising_function(
         };
         Ok(MultiValue::from_vec(vec![Value::LightUserData(LightUserData(std::ptr::dangling_mut())), value, how]))
     })?;
-    lua.named_registry_value::<Function>(RAISING_WRAPPER_KEY)?.call(function)
+    lua.named_registry_value::<Function>(RAISING_WRAPPER_KEY)?.call((function, places))
 }
 
 /// Creates a function for Lua's `redis` table. It raises its error messages as `{err = …}` tables, as commands do.

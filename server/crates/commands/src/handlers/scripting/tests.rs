@@ -23,6 +23,19 @@ fn a_script_calls_commands_on_its_keys() {
 }
 
 #[test]
+fn arguments_of_a_call_keep_their_order_whatever_their_types() {
+    let mut node = Harness::without_ttl_jitter();
+    for before in 0..5 {
+        let push = |odd| format!("return redis.call('RPUSH', KEYS[1], {}{odd}, 'z')", "'a', ".repeat(before));
+        for (odd, word) in [("2^53", "9007199254740992".to_owned()), ("('x'):rep(2000)", "x".repeat(2000))] {
+            node.eval(&push(odd), "1 k");
+            assert_eq!(node.take_effects(), [format!("RPUSH k {}{word} z", "a ".repeat(before))]);
+        }
+        assert!(node.eval(&push("nil"), "1 k").contains("must be strings or integers"));
+    }
+}
+
+#[test]
 fn effects_are_those_of_the_commands_and_not_the_script() {
     let mut node = Harness::without_ttl_jitter();
     node.run("SADD s a");
