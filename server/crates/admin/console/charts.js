@@ -17,7 +17,8 @@ export class TimeChart {
   #area = html("div.plot", { "aria-hidden": true });
 
   /**
-   * `series` has a `{ field, label, color }` for each line. `format` is for values, `tick` for the axis. `max` fixes the axis.
+   * `series` has a `{ field, label, color }` for each line. `format` is for values, `tick` for the axis. `max` fixes the axis,
+   * and `steps` are the allowed distances of its ticks.
    * A chart with `isForecast` shows its peaks in place of its last values.
    */
   constructor(parent, options) {
@@ -46,7 +47,7 @@ export class TimeChart {
   }
 
   #createPlot() {
-    const { series, tick, max, isForecast } = this.#options;
+    const { series, tick, steps, max, isForecast } = this.#options;
     const font = `11px ${getComputedStyle(document.body).fontFamily}`;
     const axis = { font, stroke: cssColor("muted"), ticks: { show: false }, grid: { stroke: cssColor("line"), width: 1 } };
     const line = ({ color }) => ({ stroke: cssColor(color), fill: cssColor(color, "18"), width: 1.5, points: { show: false } });
@@ -63,7 +64,7 @@ export class TimeChart {
       scales: { x: { range: timeRange }, y: { range: (_plot, _lowest, highest) => [0, max ?? Math.max(highest * 1.15, 1)] } },
       axes: [
         { ...axis, size: 22, space: 55, incrs: [60, 120, 300, 600, 900, 1800, 3600, 10_800, 43_200], values: "{HH}:{mm}", grid: { show: false } },
-        { ...axis, size: 58, space: 24, values: (_plot, ticks) => ticks.map((value) => (value === 0 ? "0" : tick(value))) },
+        { ...axis, size: 58, space: 24, incrs: steps, values: (_plot, ticks) => ticks.map((value) => (value === 0 ? "0" : tick(value))) },
       ],
       series: [{}, ...series.map(line)],
       hooks: { setCursor: [() => this.#showValues()] },

@@ -32,7 +32,8 @@ const charts = [
     ],
   },
   {
-    title: "Memory", format: bytes, tick: bytes, hint: "Of all nodes, with replicas and the buffers of clients",
+    title: "Memory", format: bytes, tick: bytes, steps: Array.from({ length: 50 }, (_, power) => 2 ** power),
+    hint: "Of all nodes, with replicas and the buffers of clients",
     series: [{ field: "used_bytes", label: "used", color: "blue" }, { field: "limit_bytes", label: "limit", color: "grey" }],
   },
   {
