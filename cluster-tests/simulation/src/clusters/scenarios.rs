@@ -470,7 +470,12 @@ fn play_cluster_restart(world: &mut World) {
         }
         world.hosts[0].disk.set_full(world.random.u8(..6) == 0);
         for_each_host_in_random_order(world, World::restart);
-        world.run_for_random(0..5_000);
+        // The wait for the last members is short, so a random time would hardly ever fall into it.
+        let (pause_ms, stops_during_wait) = (world.random.u64(..5_000), world.random.u8(..3) == 0);
+        world.run_while(pause_ms, |world| {
+            let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());
+            !stops_during_wait || !nodes.any(|node| node.node.snapshots.awaits_members())
+        });
     }
     world.settle(SETTLE_TIMEOUT_MS);
 }
