@@ -147,6 +147,11 @@ fn advised_commands_work_as_printed() {
     first.wait_ready();
     let mut link = operator.connect();
     let use_two_slots = || (0..12).for_each(|_| call::<()>(&mut operator.connect(), "LMOVE a b LEFT LEFT"));
+    call::<()>(&mut link, "SHIELD SET slow:");
+    call::<()>(&mut link, "GET slow:1");
+    (0..3).for_each(|_| call::<()>(&mut operator.connect(), "GET slow:1"));
+    call::<()>(&mut link, "SET slow:1 loaded");
+    operator.mend(first, "doctor", "take longer than");
     use_two_slots();
     operator.mend(first, "doctor", "a cluster would refuse");
     use_two_slots();
