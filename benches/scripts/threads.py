@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Measures and draws how a node's requests a second grow with its workers, on this machine.
 
-Each worker gets one connection with prepared pipelines of 512 requests, so the load itself needs little of the processors.
+Each worker gets one connection. The kernel feeds it from a file without copying, and the replies are turned off. So the
+load takes next to nothing of the processors. Separate nodes with one worker each share nothing: they show what the
+machine allows.
 """
 
 import argparse
@@ -9,9 +11,9 @@ import concurrent.futures
 import contextlib
 import os
 import random
-import socket
 import statistics
 import sys
+import tempfile
 import time
 from binascii import crc_hqx
 from pathlib import Path
@@ -20,9 +22,8 @@ sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
 import nodes
 
-DEPTH, KEYS, ROUND_S, VALUE = 512, 1 << 20, 0.15, b"v" * 64
+KEYS, ROUND_REQUESTS, VALUE = 1 << 20, 1 << 17, b"v" * 64
 REQUESTS = {"GET": nodes.request("GET", "#" * 16), "SET": nodes.request("SET", "#" * 16, VALUE)}
-REPLIES = {"GET": b"$64\r\n%b\r\n" % VALUE * DEPTH, "SET": b"+OK\r\n" * DEPTH}
 # The limit, the number of nodes, and the title, command and number of keys of each load.
 CASES = [
     ("1gb", 1, [("GET", "GET", KEYS), ("SET", "SET", KEYS), ("GET of one key", "GET", 1), ("SET of one key", "SET", 1)]),
@@ -32,11 +33,6 @@ CASES = [
 COLOURS = ["#0072b2", "#d55e00", "#56b4e9", "#e69f00", "#009e73", "#cc79a7"]
 
 
-def pipelines(command, keys):
-    pattern = REQUESTS[command].replace(b"#" * 16, b"key:%012d") * DEPTH
-    return [pattern % tuple(keys[at : at + DEPTH]) for at in range(0, len(keys) - DEPTH + 1, DEPTH)]
-
-
 def own_keys(node):
     """The numbers of the keys that the node owns."""
     ranges = nodes.Client(node.port + 1000)("CLUSTER", "SLOTS")
@@ -44,42 +40,54 @@ def own_keys(node):
     return [key for key in range(KEYS) if crc_hqx(b"key:%012d" % key, 0) % 16384 in slots]
 
 
-def drive(link, batches, reply):
-    """Keeps two pipelines on their way for one round. Returns the number of requests."""
-    sent, end = 0, time.monotonic() + ROUND_S
-    link.sendall(random.choice(batches))
-    while True:
-        if goes_on := time.monotonic() < end:
-            link.sendall(random.choice(batches))
-        assert (got := link.recv(len(reply), socket.MSG_WAITALL)) == reply, got[:200]
-        sent += DEPTH
-        if not goes_on:
-            return sent
+class Requests:
+    """A file with one request for each key."""
+
+    def __init__(self, stack, command, keys):
+        self.file, self.count, self.size = stack.enter_context(tempfile.TemporaryFile()), len(keys), len(REQUESTS[command])
+        self.file.writelines(map(REQUESTS[command].replace(b"#" * 16, b"key:%012d").__mod__, keys))
+        self.file.flush()
+
+    def send(self, client, count):
+        """Sends so many, from a random place. Returns when the node has executed them."""
+        at = random.randint(0, self.count - count) * self.size
+        end = at + count * self.size
+        client.socket.settimeout(None)
+        client.socket.sendall(nodes.request("CLIENT", "REPLY", "OFF"))
+        while at < end:
+            at += os.sendfile(client.socket.fileno(), self.file.fileno(), at, end - at)
+        client("CLIENT", "REPLY", "ON")
 
 
 class Target:
-    """A filled node with one connection for each worker."""
+    """Separate clusters. The first node of each is filled, and has one connection for each of its workers."""
 
-    def __init__(self, stack, limit, count, workers):
-        self.node = stack.enter_context(nodes.Cluster("--maxmemory", limit, "--threads", str(workers))).add(count)[0]
-        self.keys = own_keys(self.node) if count > 1 else list(range(KEYS))
-        self.links = [stack.enter_context(self.node.client().socket) for _ in range(workers)]
-        for link in self.links:
-            link.settimeout(None)
-        for batch in pipelines("SET", self.keys):
-            link.sendall(batch)
-            assert link.recv(len(REPLIES["SET"]), socket.MSG_WAITALL) == REPLIES["SET"]
-        random.shuffle(self.keys)
+    def __init__(self, stack, limit, count, workers, clusters):
+        self.clusters = [stack.enter_context(nodes.Cluster("--maxmemory", limit, "--threads", str(workers))).add(count) for _ in range(clusters)]
+        self.clients, self.loads = [], []
+        for node, *_ in self.clusters:
+            keys = own_keys(node) if count > 1 else list(range(KEYS))
+            Requests(stack, "SET", keys).send(node.client(), len(keys))
+            random.shuffle(keys)
+            self.clients.append((keys, [node.client() for _ in range(workers)]))
+
+    def prepare(self, stack, command, is_hot):
+        self.loads = []
+        for keys, clients in self.clients:
+            requests = Requests(stack, command, [0] * ROUND_REQUESTS if is_hot else keys)
+            self.loads += [(requests, client) for client in clients]
 
     def cpu_ns(self):
-        return sum(int(task.read_text().split()[0]) for task in Path(f"/proc/{self.node.process.pid}").glob("task/*/schedstat"))
+        return sum(int(task.read_text().split()[0]) for node, *_ in self.clusters for task in Path(f"/proc/{node.process.pid}").glob("task/*/schedstat"))
 
-    def round(self, batches, reply):
-        """Returns the requests a second, and the node's processor time for each in ns."""
-        with concurrent.futures.ThreadPoolExecutor(len(self.links)) as pool:
+    def round(self):
+        """Returns the requests a second, and the first nodes' processor time for each in ns."""
+        with concurrent.futures.ThreadPoolExecutor(len(self.loads)) as pool:
             cpu_ns, began = self.cpu_ns(), time.monotonic()
-            sent = sum(pool.map(lambda link: drive(link, batches, reply), self.links))
-            return sent / (time.monotonic() - began), (self.cpu_ns() - cpu_ns) / sent
+            sent = ROUND_REQUESTS * len(list(pool.map(lambda load: Requests.send(*load, ROUND_REQUESTS), self.loads)))
+            figures = sent / (time.monotonic() - began), (self.cpu_ns() - cpu_ns) / sent
+        assert not any(b"errorstat_" in client("INFO", "errorstats") for _, client in self.loads)
+        return figures
 
 
 def measure(workers, rounds):
@@ -87,14 +95,16 @@ def measure(workers, rounds):
     print("| load | workers | requests a second | times the first | processor time of each, ns |\n|---|--:|--:|--:|--:|")
     for limit, count, loads in CASES:
         with contextlib.ExitStack() as stack:
-            targets = [Target(stack, limit, count, each) for each in workers]
+            targets = {each: Target(stack, limit, count, each, 1) for each in workers}
+            targets[f"{workers[-1]} separate nodes"] = Target(stack, limit, count, 1, workers[-1])
             for title, command, keys in loads:
-                batches = {target: pipelines(command, target.keys if keys > 1 else [0] * DEPTH) for target in targets}
-                samples = [[target.round(batches[target], REPLIES[command]) for target in targets] for _ in range(rounds)]
+                for target in targets.values():
+                    target.prepare(stack, command, keys == 1)
+                samples = [[target.round() for target in targets.values()] for _ in range(rounds)]
                 medians = [list(map(statistics.median, zip(*each))) for each in zip(*samples)]
-                for each, (rate, cpu_ns) in zip(workers, medians):
+                for each, (rate, cpu_ns) in zip(targets, medians):
                     print(f"| {title} | {each} | {round(rate, -3):,.0f} | {rate / medians[0][0]:.2f} | {cpu_ns:.0f} |", flush=True)
-                yield title, [rate for rate, _ in medians]
+                yield title, [rate for rate, _ in medians[:-1]]
 
 
 def draw(workers, curves):
