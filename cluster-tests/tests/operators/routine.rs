@@ -55,18 +55,13 @@ fn thin_link_costs_a_second_of_writes_at_most() {
     let (mut wire, keys) = (nodes[owner].connect_raw(), Vec::from_iter((0..2_000).map(|key| format!("{{a}}{key}"))));
     wire.assert_reply(&format!("MSET {} old|WAIT 1 0", keys.join(" old ")), "+OK|:1|");
     network.run(owner, "tc qdisc add dev DEV root tbf rate 2mbit burst 16kb latency 20ms").expect("a thin link");
-    // Write twice as much as the link carries, and end with writes that have not waited for the replica.
-    let (began, mut deleted_at, mut unhindered_since) = (Instant::now(), Vec::new(), Instant::now());
-    for key in &keys {
-        let sent = Instant::now();
-        wire.assert_reply(&format!("DEL {key}|SET {{a}} {}", "v".repeat(8_000)), ":1|+OK|");
+    // Write twice as much as the link carries.
+    let (began, mut sent, mut deleted_at) = (Instant::now(), Instant::now(), Vec::new());
+    for key in keys.iter().take_while(|_| began.elapsed() < Duration::from_secs(8)) {
+        // The replies take the thin link, too. So the size follows the time that the last round has taken.
+        let len = 500 * std::mem::replace(&mut sent, Instant::now()).elapsed().as_millis().clamp(1, 400) as usize;
+        wire.assert_reply(&format!("DEL {key}|SET {{a}} {}", "v".repeat(len)), ":1|+OK|");
         deleted_at.push(Instant::now());
-        if sent.elapsed() > Duration::from_millis(500) {
-            unhindered_since = Instant::now();
-        }
-        if began.elapsed() > Duration::from_secs(7) && unhindered_since.elapsed() > Duration::from_millis(1_500) {
-            break;
-        }
         nodes[owner].leave_alone_for(Duration::from_millis(10));
     }
     network.pull_cable(owner).expect("a cut");
@@ -76,7 +71,8 @@ fn thin_link_costs_a_second_of_writes_at_most() {
     let undone = deleted_at.into_iter().zip(&keys).filter(|(_, key)| wire.query_text(&format!("GET {key}")) == "old");
     let undone = Vec::from_iter(undone.map(|(at, _)| at));
     let span = undone.first().zip(undone.last()).map_or(Duration::ZERO, |(first, last)| *last - *first);
-    assert!(span < Duration::from_millis(1_500), "{} deletions of {span:?} are undone", undone.len());
+    eprintln!("{} deletions of {span:?} are undone", undone.len());
+    assert!(span < Duration::from_millis(1_500));
 }
 
 #[test]
