@@ -325,6 +325,20 @@ fn restored_keys_stay_as_of_the_stop_when_a_member_comes_late() {
 }
 
 #[test]
+fn member_that_comes_late_keeps_its_snapshot_for_an_import() {
+    let mut cluster = start_filled_cluster(2, &["--replicas", "0"]);
+    assert!(run_cli(&format!("stop --cluster --node {}", cluster.nodes[0].addr())).0);
+    stop(&mut cluster, &[0, 1]);
+    restart_without_restore_wait(&mut cluster.nodes[0]);
+    cluster.restart(1);
+    cluster.wait_settled(2);
+    let (file, node) = (cluster.nodes[1].cluster_file().with_extension("unused.rdb"), cluster.nodes[0].addr());
+    let (is_ok, output) = run_cli(&format!("import {} --node {node}", file.display()));
+    assert!(is_ok && run_cli(&format!("doctor --node {node}")).1.contains("unused.rdb"), "{output}");
+    assert_key_count(&cluster.nodes[0], KEYS);
+}
+
+#[test]
 fn node_that_was_frozen_while_the_others_went_on_brings_no_old_key_back() {
     let mut cluster = start_filled_cluster(3, &[]);
     cluster.nodes[2].freeze();

@@ -151,13 +151,17 @@ impl<'a> RestoreSources<'a> {
         let has_served =
             |info: &MemberInfo| self.offers.get(&info.identity).is_some_and(|offer| offer.served.is_some());
         let is_of_former_member = |bus| view.live().any(|live| live.info.addrs.bus == bus && has_served(&live.info));
+        let has_run_again = |run: &NodeRun| {
+            let mut runs = view.members.values().filter_map(|member| NodeRun::of(&member.info));
+            runs.any(|other| other.dir_id == run.dir_id && other > *run)
+        };
         let mut missing = self.expected_members();
         for (member, standing) in view.standings() {
             missing.retain(|run| match standing {
                 Standing::Alive => member.info.dir_id != Some(run.dir_id),
                 // Stop waiting for a member that was forgotten, or replaced by a node with a new `dir`.
                 Standing::Gone if !is_of_former_member(member.info.addrs.bus) => {
-                    NodeRun::of(&member.info) != Some(*run)
+                    NodeRun::of(&member.info) != Some(*run) || has_run_again(run)
                 }
                 _ => true,
             });
@@ -187,6 +191,10 @@ mod tests {
     use rondache_protocol::bus::identity::NodeId;
 
     use super::*;
+    use crate::{
+        member::{Health, Member},
+        simulation::info,
+    };
 
     const fn node(number: u64) -> Identity {
         Identity { generation: 1000 + number, id: NodeId(number as u128) }
@@ -254,6 +262,18 @@ mod tests {
                 is_used
             );
         }
+    }
+
+    #[test]
+    fn member_that_has_returned_and_left_again_is_awaited_but_a_forgotten_one_is_not() {
+        let gone = |generation| {
+            let info = MemberInfo { dir_id: Some(0), is_leaving: true, ..info(u128::from(generation), generation) };
+            (info.identity.id, Member { info, health: Health::Ended })
+        };
+        let offers = BTreeMap::from([offer_after_planned_stop(1)]);
+        let is_awaited =
+            |members| RestoreSources::of(&offers).missing_members(&View { version: 1, members }).contains(&run(0, 10));
+        assert!(is_awaited([gone(10), gone(11)].into()) && !is_awaited([gone(10)].into()));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub enum StalenessReason {
     ServedSince,
     #[error("another member may have served its slots")]
     NoWitness,
-    #[error("other nodes have the cluster's keys")]
+    #[error("the cluster serves already")]
     NotVacant,
     #[error("its age is more than restore-max-age")]
     TooOld,

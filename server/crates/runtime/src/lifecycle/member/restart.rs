@@ -342,6 +342,8 @@ impl Coordination {
         let Restart { last_run_files, offers, is_vacant, .. } = &mut self.restart;
         let Some(found) = last_run_files.snapshot.take() else { return };
         let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *is_vacant);
+        let may_be_only_copy =
+            found.file.header.as_ref().is_some_and(|it| it.is_of_stop && it.owned.iter().next().is_some());
         match judge_freshness(FreshnessEvidence::Saved {
             file: &found.file,
             cluster: last_run_files.cluster,
@@ -350,7 +352,7 @@ impl Coordination {
             awaits_members,
         }) {
             Verdict::Serve(_) | Verdict::Wait => last_run_files.snapshot = Some(found),
-            Verdict::Flush(doubt @ StalenessReason::NotVacant) => {
+            Verdict::Flush(doubt @ StalenessReason::NotVacant) if !may_be_only_copy => {
                 tracing::info!("{} is not loaded: {doubt}", found.path.display())
             }
             Verdict::Flush(doubt) => last_run_files.refuse(&self.node.settings.load(), &found.path, &doubt),
