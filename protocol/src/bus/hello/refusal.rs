@@ -21,7 +21,7 @@ pub enum Refusal {
     #[error(
         "the program of the {} node is too old: the connecting node speaks the cluster versions {} to {}, and the \
          accepting node {} to {}; start the \
-         release that the cluster's members run, or the one after it",
+         release that the cluster's members run, and upgrade as the changelog says",
         if dialer.1 < accepter.0 { "connecting" } else { "accepting" },
         dialer.0, dialer.1, accepter.0, accepter.1
     )]
