@@ -22,6 +22,8 @@ pub(super) const TAGS_MAX: usize = 8;
 /// How often a load tries to make a stamp, and its longest pause while a rule's `LOADS` allows no lease.
 const ATTEMPTS_MAX: u32 = 200;
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// The lease of the first attempt. It is long, so that this attempt takes no lease of another client over.
+const FIRST_LEASE: Duration = Duration::from_secs(60);
 
 /// Combines stamps, in any order. `None`: one is missing. Never 0, which stands for a table without tags.
 pub(super) fn digest<'a>(mut stamps: impl Iterator<Item = Option<&'a Bytes>>) -> Option<u64> {
@@ -46,7 +48,7 @@ pub(super) async fn read_or_make(store: &Store, mut tags: Vec<Bytes>, life_ms: u
 async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Option<Bytes> {
     for attempt in 0..ATTEMPTS_MAX {
         // Making a stamp takes no time, so take another client's lease over instead of waiting for it.
-        let lease = if attempt == 0 { Duration::from_secs(60) } else { Duration::ZERO };
+        let lease = if attempt == 0 { FIRST_LEASE } else { Duration::ZERO };
         match store.fetch(tag, false, lease).await.ok()? {
             // Another client has just made the stamp.
             Fetched { value: Some(stamp), token: Some(token), .. } if attempt > 0 => {
