@@ -14,6 +14,8 @@ use crate::{
 };
 
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// A changed table that waits longer for its invalidation is reported as a problem.
+const UNREPORTED_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The shape of each configured table, by its name in the file.
 pub(crate) type Shapes = BTreeMap<String, Shape>;
@@ -94,7 +96,7 @@ pub(crate) async fn watch(
             tokio::select! {
                 done = invalidate(config, servers, cache, &changed) => done?,
                 () = async {
-                    sleep(Duration::from_secs(30)).await;
+                    sleep(UNREPORTED_WAIT_MAX).await;
                     problems.replace("tables", vec!["-- A changed table waits for a long transaction or a standby.".to_owned()]);
                     std::future::pending().await
                 } => {}
