@@ -189,8 +189,6 @@ class Memory(Case):
         for reader, line in zip(readers, ["XREAD BLOCK 0 STREAMS log $"] * 100 + ["HGET hash field"] * 100):
             reader.socket.sendall(request(*line.split()))
         wait_for("they are served or blocked", lambda: node.info("blocked_clients") == 100 and node.info("evicted_clients") > 80)
-        # This request is larger than what the kernel leaves of a reader's reply, so `maxmemory-clients` could close the writer.
-        client("CLIENT", "NO-EVICT", "ON")
         client("XADD", "log", "*", "field", bytes(4 * MIB))
         wait_for("all are served", lambda: node.info("blocked_clients") == 0)
 
