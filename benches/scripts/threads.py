@@ -96,7 +96,7 @@ def measure(workers, rounds):
     for limit, count, loads in CASES:
         with contextlib.ExitStack() as stack:
             targets = {each: Target(stack, limit, count, each, 1) for each in workers}
-            targets[f"{workers[-1]} separate nodes"] = Target(stack, limit, count, 1, workers[-1])
+            targets["2 separate nodes"] = Target(stack, limit, count, 1, 2)
             for title, command, keys in loads:
                 for target in targets.values():
                     target.prepare(stack, command, keys == 1)
