@@ -24,7 +24,7 @@ const BUFFER_KEPT_MAX: usize = 64 * 1024;
 /// A line that a script logs is cut after this many bytes, as in Redis.
 const LOG_LEN_MAX: usize = 1024;
 
-/// The leading short strings of a call. Copying one takes a quarter of the instructions that a [`Value`] does.
+/// The leading short strings of a call. Copying one takes fewer instructions than making a [`Value`] of it.
 type ShortArgs = [Option<BString>; SHORT_ARGS_MAX];
 const SHORT_ARGS_MAX: usize = 4;
 

@@ -112,7 +112,7 @@ struct Socket {
 impl Socket {
     /// Handles received frames, then sends what is queued. Returns an error if the link must end.
     ///
-    /// A write wakes the peer, which costs as much as ten requests. So if several batches wait, this first returns `Ok`:
+    /// A write wakes the peer, which costs more than a request. So if several batches wait, this first returns `Ok`:
     /// the worker must read its ready sockets once more, and their requests join the write.
     fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
         let (node, peer) = (&self.node, self.peer);
