@@ -181,8 +181,7 @@ impl Store {
         self.hints[key.shard()].prefetch_bucket(key.hash);
     }
 
-    /// Prefetches the replication state of a slot, before a command writes to it. This reads the shard, so
-    /// [`Store::prefetch_bucket`] should have had time to load that.
+    /// Prefetches the replication state of a slot, before a command writes to it.
     #[inline]
     pub fn prefetch_slot(&self, slot: u16) {
         if self.records_effects() {

@@ -18,15 +18,3 @@ pub(crate) fn prefetch_read(address: usize) {
     #[cfg(any(miri, not(any(target_arch = "x86_64", target_arch = "aarch64"))))]
     let _ = address;
 }
-
-/// As [`prefetch_read`], but also takes the line from the caches of other cores. A write would wait for that.
-#[inline(always)]
-pub(crate) fn prefetch_write(address: usize) {
-    #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: PREFETCHW has no effect besides the cache, whatever the address. Intel's processors before 2014 ignore it.
-    unsafe {
-        std::arch::asm!("prefetchw [{0}]", in(reg) address, options(nostack, preserves_flags, readonly));
-    }
-    #[cfg(any(miri, not(target_arch = "x86_64")))]
-    prefetch_read(address);
-}

@@ -13,7 +13,7 @@ use super::{
     entry::{EntryBox, EntryRef, Value},
     evict::Evictor,
     object::Object,
-    prefetch::{prefetch_read, prefetch_write},
+    prefetch::prefetch_read,
     replicate::{ShardSlotStates, ShardSlots, SlotsPrefetchHint},
     shield::records::LoadRecords,
     snapshot::UnsavedKeys,
@@ -346,7 +346,7 @@ impl ShardCell {
     #[inline]
     pub(crate) fn prefetch(&self) {
         let address = std::ptr::from_ref(self).addr();
-        prefetch_write(address);
+        prefetch_read(address);
         prefetch_read(address + 64);
     }
 }

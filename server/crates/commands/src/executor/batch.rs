@@ -117,7 +117,6 @@ struct ParsedRequest {
     slot: u16,
     /// The first key's argument index. 0 if there is no key.
     key_index: u16,
-    writes_key: bool,
     hash: u64,
     /// The range of the request's keys in `Batch::keys`, if there are several. Otherwise empty.
     keys_from: u32,
@@ -302,7 +301,6 @@ impl Batch {
                         command: UNKNOWN_COMMAND,
                         slot: 0,
                         key_index: 0,
-                        writes_key: false,
                         hash: 0,
                         keys_from: 0,
                         keys_to: 0,
@@ -317,10 +315,6 @@ impl Batch {
     }
 
     fn prefetch_entries(&self, executor: &Executor<'_, '_>) {
-        if executor.conditions.is_clustered {
-            let writes = self.requests.iter().filter(|it| it.writes_key && is_worth_prefetching(executor, it.slot));
-            writes.for_each(|write| executor.node.store.prefetch_slot(write.slot));
-        }
         if self.requests.len() < 2 && self.keys.len() < 2 {
             return;
         }
@@ -502,9 +496,11 @@ fn resolve_and_prefetch(
     if key_index > 0 && args.len() > key_index as usize {
         let key = executor.ks.key(args.get(key_index as usize));
         (parsed.key_index, parsed.hash, parsed.slot) = (key_index as u16, key.hash, key.slot);
-        parsed.writes_key = command.spec.flags.contains(Flags::WRITE);
         if is_worth_prefetching(executor, key.slot) {
             executor.node.store.prefetch_bucket(&key);
+            if command.spec.flags.contains(Flags::WRITE) {
+                executor.node.store.prefetch_slot(key.slot);
+            }
         }
         if !command.spec.single_key && command.spec.has_fixed_key_positions() && args.len() <= PREFETCH_ARGS_MAX {
             parsed.keys_from = keys.len() as u32;

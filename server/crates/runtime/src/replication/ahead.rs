@@ -80,6 +80,7 @@ impl<'f> PrefetchWindow<'f> {
         let key = (first_key > 0 && args.len() > first_key).then(|| {
             let key = store.key(usize::from(effect.head.db), args.get(first_key));
             store.prefetch_bucket(&key);
+            store.prefetch_slot(key.slot);
             HashedKey { index: first_key, hash: key.hash, slot: key.slot }
         });
         PreparedRecord::Effect(ParsedEffect { effect, command, words: (from, self.words.len()), key })
@@ -91,7 +92,6 @@ impl<'f> PrefetchWindow<'f> {
         for ahead in &self.records {
             if let PreparedRecord::Effect(ParsedEffect { key: Some(key), .. }) = ahead {
                 store.prefetch_entry(key.hash, usize::from(key.slot) % SHARDS, &pinned);
-                store.prefetch_slot(key.slot);
             }
         }
     }

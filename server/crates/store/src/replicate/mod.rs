@@ -43,7 +43,7 @@ use smallvec::SmallVec;
 
 pub(crate) use self::append::append_flush;
 use self::{filling::FillCursor, outgoing::Outgoing, recent::RecentWrites};
-use super::{SHARDS, SLOTS_PER_SHARD, Store, prefetch::prefetch_write, shard::Shard};
+use super::{SHARDS, SLOTS_PER_SHARD, Store, prefetch::prefetch_read, shard::Shard};
 
 /// The command that is replicated as a no-op effect.
 pub const EMPTY_EFFECT: &[u8] = b"PING";
@@ -278,11 +278,11 @@ impl SlotsPrefetchHint {
         if slots != 0 {
             let state =
                 slots + offset_of!(ShardSlotStates, states) + slot_index_in_shard(slot) * size_of::<SlotState>();
-            (0..HOT_CACHE_LINES).for_each(|line| prefetch_write(state + line * CACHE_LINE_LEN));
-            prefetch_write(slots + offset_of!(ShardSlotStates, changes));
+            (0..HOT_CACHE_LINES).for_each(|line| prefetch_read(state + line * CACHE_LINE_LEN));
+            prefetch_read(slots + offset_of!(ShardSlotStates, changes));
             let end = self.changes_end.load(Ordering::Relaxed);
-            prefetch_write(end.wrapping_sub(size_of::<changes::ChangeEntry>()));
-            prefetch_write(end + size_of::<changes::ChangeEntry>() - 1);
+            prefetch_read(end.wrapping_sub(size_of::<changes::ChangeEntry>()));
+            prefetch_read(end + size_of::<changes::ChangeEntry>() - 1);
         }
     }
 }
