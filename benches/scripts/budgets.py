@@ -225,6 +225,8 @@ def of_requests(kind, features=()):
 def of_keys():
     for name, request in TYPES.items():
         with Node() as node:
+            # Some threads allocate for their start after the node is ready, and nothing shows when they are done.
+            time.sleep(0.5)
             before = node.info("memory", "used_memory")
             for first in range(0, STORED_KEYS, 100):
                 node.call(*(request.format(number) for number in range(first, first + 100)))

@@ -20,6 +20,7 @@ use std::{
 };
 
 use rondache_cli::{self as cli, DemoOptions, Invocation};
+use rondache_memory::Allocator as _;
 use rondache_node::{
     Node,
     report::{log_queue, logging},
@@ -106,6 +107,8 @@ fn print_error(error: &dyn Error) {
 }
 
 fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
+    // This thread only waits once the node runs, so its cache would keep the blocks that the start has freed.
+    allocator::Jemalloc.bypass_thread_cache();
     // Install the signal handlers first, so that no signal gets the system's default handling once the node runs.
     let signals = Signals::new()?;
     let hangup = signals.listen(SignalKind::hangup())?;
