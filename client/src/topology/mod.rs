@@ -265,9 +265,16 @@ impl Topology {
             (0..count).filter_map(move |step| candidates.get((start.wrapping_add(step)) % count))
         };
         let wanted = |link: &&Arc<NodeLink>| avoid.is_none_or(|avoid| link.addr != *avoid);
+        // Often only the seed's main port is connected. While the seed dies, that port can still take a write, which
+        // must not be resent. So a node that replies at its redirect port is better than `avoid`.
+        let replies_elsewhere = |link: &NodeLink| {
+            let mut nodes = self.nodes.iter().zip(&self.traits);
+            nodes.any(|(node, listed)| node.is_responsive() && listed.main_addr().as_ref() == Some(&link.addr))
+        };
         in_turn()
             .find(|link| wanted(link) && link.is_up() && link.is_responsive())
             .or_else(|| in_turn().find(|link| wanted(link) && link.is_responsive()))
+            .or_else(|| in_turn().find(|link| wanted(link) && !link.is_down() && replies_elsewhere(link)))
             .or_else(|| in_turn().find(|link| self.entry_nodes_forward && link.is_responsive()))
             .or_else(|| in_turn().find(|link| wanted(link) && !link.is_down()))
             .or_else(|| in_turn().find(wanted))
@@ -302,6 +309,22 @@ mod tests {
     fn listed_node(port: u16, main_port: u16) -> ListedNode {
         let addr = HostPort { host: "a".into(), port };
         ListedNode { addr, main_port: Some(main_port), zone: None, weight: 1.0 }
+    }
+
+    #[tokio::test]
+    async fn main_port_of_a_failed_owner_is_used_only_if_no_other_node_replies() {
+        let range = |at| SlotRange { first: at, last: at, owner: listed_node(8000 + at, 7000 + at), replicas: vec![] };
+        for (replying, expected) in [(&[7000, 8001][..], 7001), (&[7000], 7000)] {
+            let link = |addr: &HostPort| {
+                let conn = || Conn::new(addr.clone(), Arc::default(), Arc::default());
+                // A link counts as responsive unless it has a connection that has not replied yet.
+                let conns = (!replying.contains(&addr.port)).then(conn).into_iter().collect();
+                Arc::new(NodeLink::new(addr.clone(), conns, conn(), 0.5))
+            };
+            let mains = [7000, 7001].map(|port| HostPort::new("a", port));
+            let topology = Topology::cluster(&[range(0), range(1)], mains.iter().map(link).collect(), true, link);
+            assert_eq!(topology.next_entry_node(mains.first()).map(|link| link.addr.port), Some(expected));
+        }
     }
 
     #[test]
