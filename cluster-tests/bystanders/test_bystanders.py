@@ -173,6 +173,18 @@ class Memory(Case):
             self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
             self.cluster.close()
 
+    def test_large_replies_cost_no_keys_and_no_connection(self):
+        nodes = self.start(2, "--keep {", launcher=self.container)
+        client, value, keys = nodes[0].client(), os.urandom(20_000), [f"{{{tag}}}" for tag in range(10)]
+        client.all(("SET", key, value) for key in keys)
+        client.fill("key", range(17), ten_kilobytes)
+        before = client("DBSIZE")
+        with Bystander(nodes[0]) as bystander:
+            for key in keys * 2:
+                self.assertGreater(transaction(client, [("GET", key)] * 1300).count(value), 1000)
+        self.assertEqual(bystander.errors, set())
+        self.assertGreater(client("DBSIZE"), before * 0.95)
+
     def test_memory_of_deleted_values_returns_to_the_system(self):
         for flags in ("", "--maxmemory 1gb"):
             (node,) = self.start(1, flags)
@@ -191,6 +203,16 @@ class Memory(Case):
         wait_for("they are served or blocked", lambda: node.info("blocked_clients") == 100 and node.info("evicted_clients") > 80)
         client("XADD", "log", "*", "field", bytes(4 * MIB))
         wait_for("all are served", lambda: node.info("blocked_clients") == 0)
+
+    def test_slow_readers_do_not_cost_a_larger_request_its_connection(self):
+        (node,) = self.start(1, "--maxmemory-clients 64mb")
+        client, readers = node.client(), [node.client() for _ in range(40)]
+        client("SET", "large", bytes(8 * MIB))
+        for reader in readers:
+            reader.socket.sendall(request("GET", "large"))
+            reader.socket.recv(1)
+        self.assertGreater(node.info("evicted_clients"), 0)
+        self.assertEqual(client("SET", "larger", bytes(20 * MIB)), "OK")
 
     def test_short_requests_with_large_results_stay_inside_the_container(self):
         (node,) = self.start(1, "--enable-debug-command yes", launcher=self.container)

@@ -116,8 +116,11 @@ impl Memory {
             resident = os::private_bytes().unwrap_or(resident);
         }
         self.ceiling.is_near_oom_kill.store(resident > ceiling + reserve / 2, Relaxed);
-        let used = self.current_usage().dataset_bytes();
-        self.ceiling.key_bytes_at_last_measurement.store(used, Relaxed);
+        let held = self.current_usage();
+        self.ceiling.key_bytes_at_last_measurement.store(held.dataset_bytes(), Relaxed);
+        // A buffer that changes hands is counted twice for a moment, so the keys may have anything between these two
+        // amounts. A cap from the lower one would outlast that moment, and evict as much as the buffer holds.
+        let used = self.limit_bytes.load(Relaxed).clamp(held.dataset_bytes(), held.total);
         let cap = (used + ceiling).saturating_sub(resident).max(ceiling / CONTAINER_TO_RESERVE_RATIO);
         limit.set_container_cap(cap);
         let in_force = self.limit_bytes.load(Relaxed).max(limit.bytes());

@@ -21,6 +21,8 @@ fn write_header(kind: u8, count: usize, out: &mut Vec<u8>) {
 
 fn write_bulk_string(word: &[u8], out: &mut Vec<u8>) {
     write_header(b'$', word.len(), out);
+    // Without some room behind a long value, its line end or an option would move it into a buffer of twice the size.
+    out.reserve(word.len() + word.len() / 64);
     out.extend_from_slice(word);
     out.extend_from_slice(b"\r\n");
 }

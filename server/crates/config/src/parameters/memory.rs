@@ -82,7 +82,8 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         |s, amount| s.maxmemory_clients = amount,
         "The memory for the buffers of all clients, which `maxmemory` does not include. A percentage refers to \
          `maxmemory`. Beyond it the connections with the largest buffers are closed, except those with CLIENT \
-         NO-EVICT. 0: no limit. In a container with a memory limit the default is a tenth of that.",
+         NO-EVICT. Slow readers go first while unread output fills more than half of it. 0: no limit. In a container \
+         with a memory limit the default is a tenth of that.",
     ),
     Parameter::number(
         "compression",

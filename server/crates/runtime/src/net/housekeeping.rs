@@ -1,7 +1,7 @@
 //! Regular work for all connections: closes clients that are idle, read too slowly or use too much memory, and removes
 //! the tracking data of clients that have left.
 
-use std::{cmp::Reverse, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use rondache_clients::{
     client::{self, Client},
@@ -64,6 +64,9 @@ fn exceeds_idle_timeout(client: &Client, settings: &Settings, now_ms: u64) -> bo
 
 /// Closes the clients with the largest buffers, until the remaining clients use less than `maxmemory-clients`.
 ///
+/// Slow readers go first, as long as unread output fills more than half of the limit. Otherwise they could fill all of
+/// it, and any request that is larger than one of their replies would cost its sender the connection.
+///
 /// `grown` is the client whose task calls this function. Near the container's memory limit, `grown` is also closed if
 /// it has much unsent output. Closing `grown` frees memory at once, because its task is running. Any other closed
 /// client frees its memory only when its task runs, possibly after hundreds of other tasks.
@@ -72,8 +75,11 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
     if bytes_max == 0 {
         return;
     }
+    // The node's count also has the workers' buffers, in which the same reply was built.
+    let all_bytes = || node.clients.all().iter().map(|it| client::memory_usage(it, &it.facts())).sum::<usize>();
     if let Some(client) = grown.filter(|client| client.mailbox.waiting_bytes() > SMALL_BUFFER_BYTES_MAX)
         && node.memory.in_flight_bytes() as usize / 3 > node.memory.buffer_len_max() / 2
+        && all_bytes() as u64 > bytes_max
         && !client.facts().no_evict
     {
         close_for_memory(node, client, client.mailbox.waiting_bytes() as u64);
@@ -93,17 +99,21 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
         drop(facts);
         sum += bytes;
         if may_go {
-            clients.push((bytes, client));
+            clients.push((bytes, client.mailbox.waiting_bytes() as u64, client));
         }
     }
     if sum <= bytes_max {
         return;
     }
-    clients.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
-    for (bytes, client) in clients {
-        if sum <= bytes_max {
-            break;
-        }
+    let mut all_unread: u64 = clients.iter().map(|(_, unread, _)| unread).sum();
+    clients.sort_unstable_by_key(|(_, unread, _)| *unread);
+    while let Some((bytes, unread, client)) = clients.pop_if(|_| sum > bytes_max && all_unread > bytes_max / 2) {
+        close_for_memory(node, &client, bytes);
+        sum -= bytes;
+        all_unread -= unread;
+    }
+    clients.sort_unstable_by_key(|(bytes, ..)| *bytes);
+    while let Some((bytes, _, client)) = clients.pop_if(|_| sum > bytes_max) {
         close_for_memory(node, &client, bytes);
         sum -= bytes;
     }

@@ -59,6 +59,12 @@ impl Unsent {
         self.len += bytes.len();
     }
 
+    /// The rest of `bytes` after a write of `sent` of them, without a copy.
+    pub(super) fn rest_of(mut bytes: Vec<u8>, sent: usize) -> Self {
+        bytes.shrink_to_fit();
+        Self { len: bytes.len() - sent, bytes, sent, ..Self::default() }
+    }
+
     /// Appends replies, with the long strings that they refer to.
     pub(super) fn append(&mut self, bytes: &[u8], long: Option<&mut LongReplies>) {
         let before = self.bytes.len();

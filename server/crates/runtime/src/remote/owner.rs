@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::{Buf, BytesMut};
 use hashbrown::HashMap;
 use rondache_clients::{
     client::{Client, Clients},
@@ -62,7 +63,7 @@ pub(crate) struct PeerConnection {
     inbox: FrameReassembler,
     serving: LinkServer,
     /// Replies that the socket has not taken yet. While there are any, nothing more is read.
-    unsent: Vec<u8>,
+    unsent: BytesMut,
     /// Pub/sub messages from the last socket read that are not delivered yet. While there are any, nothing more is
     /// read.
     published: Vec<Box<[u8]>>,
@@ -97,7 +98,7 @@ impl PeerConnection {
             stream,
             inbox: FrameReassembler::new(node),
             serving: LinkServer::new(node, client),
-            unsent: Vec::new(),
+            unsent: BytesMut::new(),
             published: Vec::new(),
             charge: node.memory.charge(0),
         })
@@ -199,9 +200,9 @@ impl PeerConnection {
             if sent == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.unsent.drain(..sent);
+            self.unsent.advance(sent);
         }
-        self.unsent = Vec::new();
+        self.unsent = BytesMut::new();
         self.charge.set(0);
         Pin::new(&mut self.stream).poll_flush(cx)
     }

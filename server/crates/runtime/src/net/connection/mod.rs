@@ -345,7 +345,6 @@ impl Connection {
         worker.runner.batch.long = self.long_arg.take();
         let turn = self.execute(worker, &pending, &mut from, out);
         self.long_arg = worker.runner.batch.long.take().filter(|_| from == 0);
-        self.over_budget_read.take_if(|_| from > 0);
         if self.ends_in_long_arg(worker) {
             self.buffer_unexecuted_input(worker, &pending[from..]);
         } else {
@@ -356,6 +355,11 @@ impl Connection {
                 pending.shrink_to(SMALL_BUFFER_BYTES_MAX);
             }
             self.pending = pending;
+        }
+        if let Some(overdraft) = self.over_budget_read.take_if(|_| from > 0) {
+            // Count the request as queued first. Otherwise the next one would find the queues empty, and follow at once.
+            self.recount_buffer_memory();
+            drop(overdraft);
         }
         if self.pending.len() > worker.runner.settings.query_buffer_len_max {
             tracing::warn!(client = self.session.client.id, "closing a client that reached the query buffer limit");
@@ -438,8 +442,9 @@ impl Connection {
         BatchEnd::Close
     }
 
-    /// Sends what the socket accepts at once, and keeps the rest. Returns `false` if the connection is closed.
-    fn send(&mut self, worker: &mut Worker, out: &[u8]) -> bool {
+    /// Sends what the socket accepts at once, and keeps the rest: a large one by taking `out`. Returns `false` if the
+    /// connection is closed.
+    fn send(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> bool {
         let has_long = worker.runner.long.as_ref().is_some_and(|long| !long.is_empty());
         let had_unsent = !self.unsent.is_empty();
         if had_unsent || has_long {
@@ -455,8 +460,10 @@ impl Connection {
             Err(_) => return false,
         };
         self.count_sent(worker, sent);
-        if !has_long {
-            self.unsent.extend(&out[sent..]);
+        match if has_long { 0 } else { out.len() - sent } {
+            0 => {}
+            1..REPLY_BUFFER_RETAINED_MAX => self.unsent.extend(&out[sent..]),
+            _ => self.unsent = Unsent::rest_of(std::mem::take(out), sent),
         }
         true
     }

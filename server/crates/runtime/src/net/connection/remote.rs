@@ -159,7 +159,7 @@ impl Connection {
                 remote.take_ready_replies(&mut out);
                 self.remote_charge.set(remote.memory_usage() + out.capacity());
             });
-            !self.close_if_over_output_limit(worker, out.len()) && self.send(worker, &out)
+            !self.close_if_over_output_limit(worker, out.len()) && self.send(worker, &mut out)
         });
         self.update_buffer_stats();
         let is_sent = is_sent && self.write_unsent().await;
@@ -217,10 +217,6 @@ impl Connection {
         if !are_replies_in_order {
             remote.assemble_replies(&mut out);
         }
-        let mut replies = if are_replies_in_order { remote.replies.as_slice() } else { &out };
-        if self.session.client.mailbox.is_killed() {
-            replies = replies.strip_suffix(UNBLOCKED_ERROR).unwrap_or(replies);
-        }
         if let Kind::Transaction(transaction) = &remote.kind {
             forget_watch(&mut self.session, &mut self.node.keyspace());
             if let Some(db) = transaction.selects.filter(|_| remote.is_committed()) {
@@ -229,6 +225,10 @@ impl Connection {
             }
         }
         self.session.note_written(&remote.written);
+        let replies = if are_replies_in_order { &mut remote.replies } else { &mut out };
+        if self.session.client.mailbox.is_killed() && replies.ends_with(UNBLOCKED_ERROR) {
+            replies.truncate(replies.len() - UNBLOCKED_ERROR.len());
+        }
         // Clear the blocked state before sending the reply. Once the client has the reply, it may block again. A CLIENT
         // UNBLOCK must then apply to the new wait, and not to this finished one.
         self.session.client.end_remote_wait();
