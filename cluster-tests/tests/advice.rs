@@ -169,6 +169,10 @@ fn advised_commands_work_as_printed() {
 
     measure_hit_ratio(operator.connect());
     let join = operator.await_advice(first, "advise", "A fourth node");
+    for (policy, is_problem) in [("noeviction", true), ("allkeys-s3fifo", false)] {
+        call::<()>(&mut link, &format!("CONFIG SET maxmemory-policy {policy}"));
+        first.wait_until(policy, |_| operator.read("doctor").contains("to replace the fullest") == is_problem);
+    }
     operator.mend(first, "advise", "Twice the memory on each node");
     first.wait_until("has the new limits", |_| operator.read("status").matches("/64.00M").count() == 3);
     call::<()>(&mut link, "CONFIG SET rebalance-bandwidth 1mb");

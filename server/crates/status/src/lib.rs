@@ -79,6 +79,9 @@ pub struct ClusterStatus {
     /// Free bytes that the other members would have left if the largest node died. Negative if they have too few.
     /// Absent if a node has no `maxmemory`.
     pub headroom_bytes: Option<i64>,
+    /// Whether `maxmemory-policy` evicts keys. Such a cache is meant to be full, so it needs no headroom.
+    #[serde(default)]
+    pub evicts: bool,
     /// What is wrong with the node that made this snapshot.
     pub problems: Vec<Problem>,
     /// For a single node: whether a second one may join.
@@ -330,6 +333,7 @@ impl ClusterStatus {
             takeovers: FailoverCounts::default(),
             links: Vec::new(),
             headroom_bytes: None,
+            evicts: false,
             problems: Vec::new(),
             growth: None,
             hints: Vec::new(),

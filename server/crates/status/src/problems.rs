@@ -127,10 +127,12 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
         let what = format!("some members have a maxmemory, but not {}", unlimited.join(", "));
         problems.push(problem(what, "set it on all members, so that their shares of the keys follow it"));
     }
-    if let Some(bytes) = status.headroom_bytes.filter(|bytes| *bytes < 0) {
+    if let Some(bytes) = status.headroom_bytes.filter(|bytes| *bytes < 0 && !status.evicts) {
         let what = format!("the other members lack {} to replace the fullest one", human_size(bytes.unsigned_abs()));
-        problems
-            .push(problem(what, "a failover would evict keys, or leave slots without replicas: add a node, or memory"));
+        problems.push(problem(
+            what,
+            "a failover would refuse writes, or leave slots without replicas: add a node, or memory",
+        ));
     }
     problems
 }

@@ -171,9 +171,7 @@ fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value>
 async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUser) -> Json<Value> {
     let (node, history) = (&console.node, &console.history);
     let gathered = gather_member_details(node).await;
-    let mut status = node.cluster_status_with_own_stats(node.count_keys().owned);
-    // Hide the free memory (headroom) if all members evict keys: such a cache is meant to be full.
-    status.headroom_bytes.take_if(|_| gathered.members.iter().all(|member| member.observed.evicts));
+    let status = node.cluster_status_with_own_stats(node.count_keys().owned);
     let Advice { forecast, invalidators, .. } = node.advise(&gathered, &visitor.user);
     let problems = problems_of(&status, &gathered);
     let (level, sentence) = health_summary(&status, problems.len());

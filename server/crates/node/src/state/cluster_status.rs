@@ -49,6 +49,7 @@ impl Node {
         let mut status = ClusterStatus::clone(&self.cluster_status());
         let present = self.cluster.standalone_status(&self.settings.load());
         (status.problems, status.growth) = (present.problems, present.growth);
+        status.evicts = self.memory.evicts();
         status.hints.extend(self.settings.load().shield.iter().filter_map(longer_wait_hint));
         if self.store.has_evicted_non_cache_data() && self.settings.load().keep.is_empty() {
             status.hints.push(problem(
