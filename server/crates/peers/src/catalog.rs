@@ -11,6 +11,7 @@
 //! This module has no I/O. The caller sends the changes, and applies them.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
@@ -88,6 +89,14 @@ pub struct Change {
     pub value: Option<String>,
     /// When and on which node the change was made.
     pub version: Version,
+}
+
+impl Change {
+    /// The change with the higher rank wins. Two nodes whose views differ can make range tombstones of one version:
+    /// then the one that spares less.
+    fn rank(&self) -> impl Ord {
+        (self.version, Reverse(self.value.as_ref().map(String::len)), &self.value)
+    }
 }
 
 impl fmt::Debug for Change {
@@ -423,7 +432,7 @@ impl Catalog {
         let (was_known, mut items) = (self.is_initialized(), Vec::new());
         for change in changes {
             let known = self.entries.get(&change.item);
-            if known.is_none_or(|known| change.version > known.version) && self.is_within_limits(&change) {
+            if known.is_none_or(|known| change.rank() > known.rank()) && self.is_within_limits(&change) {
                 self.clock = self.clock.max(change.version.time);
                 let is_other = known.is_none_or(|known| known.value != change.value);
                 items.extend(is_other.then(|| change.item.clone()));
@@ -754,6 +763,18 @@ mod tests {
             assert!(away.0.digest() == stayed.0.digest() && away.1.users.get("0").is_none());
             assert_eq!(away.0.changes().filter(|change| change.value.is_none()).count(), 1);
         }
+    }
+
+    #[test]
+    fn catalogs_agree_after_two_nodes_have_compacted_the_same_tombstones() {
+        let (mut one, mut other) = (Member::founder(&[]), Member::new(2, &[]));
+        (0..=TOMBSTONES_MAX).for_each(|number| drop(one.0.set(user(&number.to_string()), None, 300)));
+        other.merge_from(&one);
+        other.0.set(user("later"), Some(String::new()), 8_000);
+        assert_ne!(one.0.compact_tombstones(9_000), other.0.compact_tombstones(9_000));
+        one.merge_from(&other);
+        other.merge_from(&one);
+        assert!(one.0.digest() == other.0.digest() && one.0.get(&user("later")).is_some());
     }
 
     #[test]
