@@ -107,6 +107,17 @@ fn node_that_cannot_record_its_run_says_so_and_keeps_its_next_snapshot() {
 }
 
 #[test]
+fn full_disk_is_reported_and_users_are_saved_once_there_is_room() {
+    let node = &mut start_filled_cluster(1, &[]).nodes[0];
+    let file = node.cluster_file().with_extension("catalog");
+    // The failed write removes its temporary file, so the disk is full only once.
+    std::os::unix::fs::symlink("/dev/full", file.with_added_extension(node.pid().to_string())).unwrap();
+    assert_eq!(node.connect_raw().query_text("ACL SETUSER reader"), "OK");
+    node.wait_until("reports it", |node| node.log().contains("the disk of 'dir' is full"));
+    node.wait_until("has saved", |_| std::fs::read_to_string(&file).is_ok_and(|text| text.contains("reader")));
+}
+
+#[test]
 fn last_node_saves_when_the_other_has_left_long_ago_after_a_restart() {
     let mut cluster = start_filled_cluster(2, &[]);
     stop(&mut cluster, &[0, 1]);

@@ -16,11 +16,17 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use rondache_cluster::member::{MemberInfo, View};
 use rondache_system::{clock, disk};
 use serde::{Deserialize, Serialize};
 
-use super::{bus::credentials::ClusterFacts, obstacles::ObstacleGroup, problems::Problems, thread::net::ClusterNet};
+use super::{
+    bus::credentials::ClusterFacts,
+    obstacles::ObstacleGroup,
+    problems::{ONGOING_PROBLEM_TTL, Problems},
+    thread::net::ClusterNet,
+};
 
 /// The first word of the file, and the version of the format.
 const MAGIC: &str = "rondache-cluster 1 ";
@@ -116,8 +122,8 @@ impl SavedCluster {
                 None => members.push(SavedMember { info: other.info.clone(), seen_ms: now_ms }),
             }
         }
-        let is_taken =
-            |place: SocketAddr| place == me.addrs.bus || members.iter().any(|member| member.info.addrs.bus == place);
+        // A former member stays if this node has moved to its address. Without any, the node would start alone.
+        let is_taken = |place: SocketAddr| members.iter().any(|member| member.info.addrs.bus == place);
         let mut former = std::mem::take(&mut self.members);
         former.retain(|old| {
             !is_taken(old.info.addrs.bus) && now_ms.saturating_sub(old.seen_ms) < FORMER_MEMBER_RETENTION_MS
@@ -153,7 +159,8 @@ pub async fn keep_file_updated(
     // Keep the saved members only if the node has joined the same cluster as before.
     let members = before.filter(|before| before.facts == joined.facts).map(|before| before.members).unwrap_or_default();
     let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members, obstacles: Vec::new() };
-    let path: Arc<Path> = path.into();
+    let file =
+        FlushOnDrop(Arc::new(FileWriter { path, problems: problems.clone(), content: Mutex::new(saved.clone()) }));
     let (mut written, mut is_told) = (None, false);
     loop {
         let view = net.view.borrow_and_update().clone();
@@ -167,15 +174,18 @@ pub async fn keep_file_updated(
         saved.update_members(&view, &me, clock::unix_ms());
         let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
         if written.as_ref() != Some(&infos) {
-            saved.obstacles = problems.obstacles.to_save();
-            let (saved, path) = (saved.clone(), path.clone());
+            let (saved, writer) = (saved.clone(), file.0.clone());
             // Disks may be slow, and gossip runs on this thread.
-            let result = tokio::task::spawn_blocking(move || saved.write(&path).map_err(|error| (path, error))).await;
+            let result = tokio::task::spawn_blocking(move || writer.write(saved)).await;
             match result {
                 Ok(Ok(())) => written = Some(infos),
-                Ok(Err((path, error))) if !std::mem::replace(&mut is_told, true) => tracing::warn!(
+                Ok(Err(error)) if disk::is_full(&error) => {
+                    pause_for_full_disk(&problems).await;
+                    continue;
+                }
+                Ok(Err(error)) if !std::mem::replace(&mut is_told, true) => tracing::warn!(
                     "cannot write {}: {error}; after a restart this node can find its cluster only by --join",
-                    path.display()
+                    file.0.path.display()
                 ),
                 _ => {}
             }
@@ -186,6 +196,43 @@ pub async fn keep_file_updated(
                 Err(_) => return,
             },
             () = problems.obstacles.changed.notified() => written = None,
+        }
+    }
+}
+
+/// Reports that the disk is full, and waits until the write should be tried again.
+pub async fn pause_for_full_disk(problems: &Problems) {
+    let remedy = "make room there; until then a restart of all nodes loses keys, and changes of users and settings";
+    problems.raise(ONGOING_PROBLEM_TTL, "the disk of 'dir' is full".to_owned(), remedy);
+    tokio::time::sleep(ONGOING_PROBLEM_TTL / 3).await;
+}
+
+struct FileWriter {
+    path: PathBuf,
+    problems: Arc<Problems>,
+    /// The content of the last write. It is locked during a write, so an older one cannot overtake a newer one.
+    content: Mutex<SavedCluster>,
+}
+
+impl FileWriter {
+    /// Writes `saved` with the present obstacles.
+    fn write(&self, saved: SavedCluster) -> io::Result<()> {
+        let mut content = self.content.lock();
+        *content = SavedCluster { obstacles: self.problems.obstacles.to_save(), ..saved };
+        content.write(&self.path)
+    }
+}
+
+/// A stop cancels `keep_file_updated`. This then saves the obstacles that clients have caused since the last write.
+struct FlushOnDrop(Arc<FileWriter>);
+
+impl Drop for FlushOnDrop {
+    fn drop(&mut self) {
+        let content = self.0.content.lock().clone();
+        if content.obstacles != self.0.problems.obstacles.to_save()
+            && let Err(error) = self.0.write(content)
+        {
+            tracing::warn!("cannot write {}: {error}", self.0.path.display());
         }
     }
 }
@@ -260,6 +307,13 @@ mod tests {
             fs::write(&path, garbage).unwrap();
             assert!(matches!(SavedCluster::read(&path), Err(ClusterFileError::Damaged)), "{}", garbage.escape_ascii());
         }
+    }
+
+    #[test]
+    fn member_is_kept_if_this_node_has_moved_to_its_address() {
+        let mut saved = saved(&[2]);
+        saved.update_members(&view(&[2]), &MemberInfo { addrs: info(2, 1).addrs, ..info(1, 1) }, 100);
+        assert_eq!(ids(&saved), [2]);
     }
 
     #[test]

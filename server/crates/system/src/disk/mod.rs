@@ -7,7 +7,7 @@ pub mod simulated;
 
 use std::{
     fs,
-    io::{self, Read, Write},
+    io::{self, ErrorKind, Read, Write},
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -16,6 +16,9 @@ use std::{
 
 /// Only the node's own user may read its files. They hold keys, and hashes of passwords.
 const OWNER_ONLY_MODE: u32 = 0o600;
+
+/// A disk writes this much entirely or not at all.
+const SECTOR_BYTES: usize = 512;
 
 /// A file that is being written.
 pub trait WritableFile {
@@ -48,6 +51,7 @@ pub struct Metadata {
 trait Disk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read>>;
     fn create(&self, path: &Path) -> io::Result<Box<dyn WritableFile>>;
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()>;
     fn metadata(&self, path: &Path) -> io::Result<Metadata>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove(&self, path: &Path) -> io::Result<()>;
@@ -113,6 +117,23 @@ pub fn replace_text_atomically(path: &Path, text: &str) -> io::Result<()> {
     })
 }
 
+/// Like [`replace_text_atomically`], but on a full disk a short text overwrites the file in place, padded with spaces.
+/// That needs no free space, unless the file system copies on write.
+pub fn replace_text_even_if_full(path: &Path, text: &str) -> io::Result<()> {
+    replace_text_atomically(path, text).or_else(|error| match metadata(path) {
+        Ok(old) if is_full(&error) && text.len() <= SECTOR_BYTES => {
+            let padding = " ".repeat((old.len as usize).saturating_sub(text.len()));
+            current_disk().overwrite(path, [text, &padding].concat().as_bytes())
+        }
+        _ => Err(error),
+    })
+}
+
+/// Whether a write has failed for lack of space.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
 /// Start times of the disk writes in progress. Bound: one for each thread.
 fn active_write_starts() -> MutexGuard<'static, Vec<Instant>> {
     static ACTIVE_WRITE_STARTS: Mutex<Vec<Instant>> = Mutex::new(Vec::new());
@@ -143,6 +164,11 @@ impl Disk for RealDisk {
         Ok(Box::new(track_disk_write(|| {
             fs::File::options().write(true).create(true).truncate(true).mode(OWNER_ONLY_MODE).open(path)
         })?))
+    }
+
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let mut file = fs::File::options().write(true).open(path)?;
+        track_disk_write(|| file.write_all(bytes).and_then(|()| file.sync_all()))
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {

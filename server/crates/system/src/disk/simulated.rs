@@ -85,6 +85,12 @@ impl Disk for MemoryDisk {
         Ok(Box::new(file))
     }
 
+    fn overwrite(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = self.file(path)?;
+        let old = file.take().bytes;
+        file.append(&[bytes, old.get(bytes.len()..).unwrap_or_default()].concat()).and_then(|()| file.sync())
+    }
+
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
         let file = self.file(path)?;
         let content = file.borrow();

@@ -14,7 +14,7 @@ use rondache_peers::{
         Catalog, Change, ConfiguredHashes, Kind, SavedCatalog, cluster_version_in, explicitly_configured_items,
         put_user,
     },
-    saved::{ClusterFile, catalog_path},
+    saved::{ClusterFile, catalog_path, pause_for_full_disk},
     version,
 };
 use rondache_system::disk;
@@ -107,6 +107,10 @@ impl CatalogFile {
         loop {
             let is_last = node.shutdown.is_cancelled();
             if let Err(error) = self.write(&node).await {
+                if disk::is_full(&error) && !is_last {
+                    node.shutdown.run_until_cancelled(pause_for_full_disk(&node.cluster.problems)).await;
+                    continue;
+                }
                 tracing::warn!(
                     "cannot write {}: {error}; a restart of all nodes loses users, rules and functions",
                     self.path

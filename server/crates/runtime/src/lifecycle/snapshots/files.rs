@@ -63,7 +63,7 @@ impl LastRun {
     pub(crate) fn write(&self, settings: &Settings) -> Result<(), String> {
         let Some(path) = node_file_path(settings, "run") else { return Ok(()) };
         let text = serde_json::to_string(self).map_err(io::Error::from);
-        let written = text.and_then(|text| disk::replace_text_atomically(&path, &text));
+        let written = text.and_then(|text| disk::replace_text_even_if_full(&path, &text));
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))
     }
 }
@@ -206,9 +206,11 @@ impl LastRunFiles {
             (last_run_files.offer.served, last_run_files.offer.was_cut_off) = (Some(run), is_cut_off);
             let (at_ms, stayed) = ended.unwrap_or_default();
             // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
-            // back, and count for the quorum.
+            // back, and count for the quorum. A stop before this node has served leaves its `.run` file as it was, so
+            // the members of that stop are later runs of those in the file.
+            let has_stayed = |run: NodeRun| stayed.iter().any(|it| it.dir_id == run.dir_id && *it <= run);
             for SavedMember { info, .. } in before.iter_mut().flat_map(|before| &mut before.members) {
-                info.is_leaving &= NodeRun::of(info).is_none_or(|run| !stayed.contains(&run));
+                info.is_leaving &= !NodeRun::of(info).is_some_and(has_stayed);
             }
             last_run_files.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
         }
@@ -332,5 +334,49 @@ pub(crate) fn set_stop_snapshot_aside(settings: &Settings) {
     let aside = path.with_extension(REFUSED_SNAPSHOT_EXTENSION);
     if disk::rename(&path, &aside).is_ok() {
         tracing::info!("{} is kept as {}", path.display(), aside.display());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rondache_cluster::{member::MemberInfo, simulation::info};
+    use rondache_peers::bus::credentials::ClusterFacts;
+    use rondache_protocol::slot::WholeDatabases;
+
+    use super::*;
+
+    #[test]
+    fn run_is_recorded_on_a_full_disk() {
+        let (disk, mut settings) = (disk::simulated::MemoryDisk::default(), Settings::default());
+        disk::simulated::mount(Some(disk.clone()));
+        settings.cluster.has_own_process = true;
+        settings.cluster.configured.push("dir");
+        for (generation, ended) in [(10, Some((1_000, Vec::new()))), (11, None)] {
+            let run = NodeRun { dir_id: 1, generation };
+            LastRun { cluster: ClusterId(1), run, is_cut_off: false, ended }.write(&settings).unwrap();
+            disk.set_full(true);
+            disk.lose_power();
+            assert_eq!(LastRun::read_recorded_run(&settings), Some(run));
+        }
+        disk::simulated::mount(None);
+    }
+
+    #[test]
+    fn members_that_stayed_are_expected_back_also_from_a_later_stop() {
+        let (dir, mut settings) = (tempfile::tempdir().unwrap(), Settings::default());
+        settings.dir = dir.path().display().to_string();
+        settings.cluster.has_own_process = true;
+        settings.cluster.configured.push("dir");
+        let (cluster, run) = (ClusterId(1), |dir_id| NodeRun { dir_id, generation: 10 });
+        LastRun { cluster, run: run(1), is_cut_off: false, ended: Some((0, vec![run(2)])) }.write(&settings).unwrap();
+        for (dir_id, generation, is_expected) in [(2, 10, true), (2, 11, true), (2, 9, false), (3, 10, false)] {
+            let info = MemberInfo { dir_id: Some(dir_id), is_leaving: true, ..info(2, generation) };
+            let facts = ClusterFacts { id: cluster, hash_seed: 0, whole_databases: WholeDatabases::ALL_BUT_DB_0 };
+            let members = vec![SavedMember { info, seen_ms: 0 }];
+            let before = SavedCluster { name: String::new(), facts, dir_id: Some(1), members, obstacles: Vec::new() };
+            let mut file = ClusterFile { path: PathBuf::new(), before: Some(before) };
+            LastRunFiles::find(&settings, Some(&mut file)).unwrap();
+            assert_eq!(file.before.unwrap().members[0].info.is_leaving, !is_expected, "{dir_id} {generation}");
+        }
     }
 }
