@@ -96,6 +96,8 @@ fn dead_members_are_forgotten_only_with_a_quorum_or_by_an_operator() {
     }
     net.run_ms(5_000);
     assert!(net.view(0).has_quorum() && net.view(1).has_quorum());
+    assert_eq!(net.view(1).members.len(), 3, "the quorum may not last");
+    net.run_ms(7_000);
     assert_eq!(net.view(1).members.len(), 2, "with a quorum the third is forgotten by time");
 }
 

@@ -50,6 +50,10 @@ const OWN_STALL_THRESHOLD_MS: u64 = 600;
 const MAINTENANCE_INTERVAL_MS: u64 = 500;
 /// How often a node compares what it knows with another member (ms). Up to half of this is added at random.
 const PUSH_PULL_INTERVAL_MS: u64 = 4000;
+/// A node forgets missing members only if it has had its quorum for this long (ms). If it is cut off in one direction,
+/// it hears some of them again after `forget-after`, and takes them for alive until they have failed a probe.
+/// A long `suspicion-timeout` extends this time.
+const STEADY_QUORUM_MS: u64 = 10_000;
 /// The largest number of members that this node contacts at once when it tries to rejoin the cluster.
 const ANNOUNCE_FANOUT_MAX: usize = 16;
 /// For how many ticks a node keeps gossiping its departure.
@@ -73,6 +77,7 @@ pub struct Membership {
     announce_due_ms: u64,
     maintenance_due_ms: u64,
     suspects_due_ms: u64,
+    keeps_missing_until_ms: u64,
     refuted_deaths: u64,
     /// Ticks left in which this node gossips its departure. `None`: it has not left.
     departure_ticks: Option<u32>,
@@ -110,6 +115,7 @@ impl Membership {
             announce_due_ms: now_ms,
             maintenance_due_ms: now_ms,
             suspects_due_ms: now_ms,
+            keeps_missing_until_ms: now_ms,
             refuted_deaths: 0,
             departure_ticks: None,
         };
@@ -417,7 +423,11 @@ impl Membership {
         let view = self.view();
         let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
         let missing = view.standings().filter(is_missing).map(|(member, _)| member.info.identity.id);
-        let staying: Vec<NodeId> = if view.has_quorum() { Vec::new() } else { missing.collect() };
+        if !view.has_quorum() {
+            let suspicion_ms = gossip::suspicion_timeout(&self.tuning, view.members.len()).as_millis() as u64;
+            self.keeps_missing_until_ms = now_ms + STEADY_QUORUM_MS.max(3 * suspicion_ms);
+        }
+        let staying: Vec<NodeId> = missing.filter(|_| now_ms < self.keeps_missing_until_ms).collect();
         if self.me.is_leaving {
             // Try to connect to the dead members, to learn whether their processes have ended. The last node to leave
             // saves its keys only in that case: a member that is merely cut off may still be serving.
