@@ -87,6 +87,23 @@ fn node_that_was_frozen_serves_no_old_value_if_the_other_is_replaced_at_once() {
 }
 
 #[test]
+fn replica_that_was_dropped_in_a_freeze_within_the_suspicion_timeout_serves_no_old_value() {
+    let mut cluster = ClusterProcess::start(2, &["--suspicion-timeout", "60s"]);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    let [owner, frozen] = &mut cluster.nodes[..] else { unreachable!() };
+    run_on_keys(owner, "MSET", 0..100, Some("old"));
+    let mut direct = Wire::connect(owner.redirect_addr());
+    let key = (0..100).find(|key| direct.query_text(&format!("GET key:{key}")) == "old").expect("an own key");
+    frozen.freeze();
+    owner.wait_until("has dropped the replica", |node| node.log().contains("fell too far behind"));
+    run_on_keys(owner, "DEL", key..key + 1, None);
+    owner.kill();
+    frozen.thaw();
+    wait_for_live_members(frozen, 1);
+    assert_eq!(count_keys_with_value(frozen, key..key + 1, "old"), 0);
+}
+
+#[test]
 fn node_that_was_frozen_serves_no_old_value_if_the_other_has_left_meanwhile() {
     let mut cluster = ClusterProcess::start(2, &[]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
@@ -310,6 +327,44 @@ fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
         .iter_mut()
         .for_each(|node| node.wait_until("has reported its loss", |node| node.log().contains("began empty")));
     assert_eq!(count_keys_with_value(&frozen[0], keys, "old"), 0);
+}
+
+#[test]
+fn frozen_quorum_does_not_undo_the_last_deletions_of_the_third_node() {
+    let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    let [stayed, frozen @ ..] = &mut cluster.nodes[..] else { unreachable!() };
+    run_on_keys(stayed, "MSET", 0..100, Some("old"));
+    frozen.iter().for_each(NodeProcess::freeze);
+    // With a connection for each key, those of the frozen nodes hold up no other.
+    let deleted: Vec<u32> = std::thread::scope(|scope| {
+        let delete = |key| {
+            let mut wire = stayed.connect_raw();
+            scope.spawn(move || (wire.query_line(&format!("DEL key:{key}")).starts_with(":1")).then_some(key))
+        };
+        Vec::from_iter((0..100).map(delete)).into_iter().filter_map(|it| it.join().expect("a reply")).collect()
+    });
+    assert!(!deleted.is_empty());
+    stayed.kill();
+    frozen.iter().for_each(NodeProcess::thaw);
+    cluster.restart(0);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    deleted.iter().for_each(|&key| assert_eq!(count_keys_with_value(&cluster.nodes[1], key..key + 1, "old"), 0));
+}
+
+#[test]
+fn frozen_quorum_keeps_its_keys_if_the_third_node_could_not_write_alone() {
+    let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority", "--write-acks", "1"]);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    run_on_keys(&cluster.nodes[0], "MSET", 0..1_000, Some("old"));
+    let mut last = cluster.nodes.pop().expect("three nodes");
+    last.freeze();
+    cluster.freeze_for(std::time::Duration::from_secs(3));
+    last.kill();
+    cluster.nodes.push(last);
+    cluster.restart(2);
+    wait_until_slot_tables_agree(&mut cluster.nodes);
+    assert_eq!(count_keys_with_value(&cluster.nodes[0], 0..1_000, "old"), 1_000);
 }
 
 #[test]

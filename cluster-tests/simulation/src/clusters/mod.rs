@@ -152,6 +152,11 @@ fn node_that_returns_just_before_a_death_serves_no_old_value() {
 }
 
 #[test]
+fn frozen_quorum_does_not_undo_the_writes_of_a_node_that_went_on() {
+    run_all(Scenario::FrozenQuorum, &[EmptyBeginning, Checked(NoOutdatedValue)]);
+}
+
+#[test]
 fn node_that_is_cut_off_again_and_again_revives_no_key() {
     run_all(Scenario::Flapping, &[TwoOwners, Outdated, Checked(OldKeysStay)]);
 }
@@ -209,6 +214,15 @@ fn side_with_more_effects_keeps_a_whole_database() {
 #[test]
 fn cluster_follows_the_configuration_of_nodes_without_files() {
     run_all(Scenario::Reconfiguration, &[Checked(Linearizable)]);
+}
+
+/// Orders of events that only one of thousands of seeds has. A change of a scenario or of the timing can spoil them.
+#[test]
+fn seeds_that_have_found_rare_faults_pass() {
+    run(1_811_199, Scenario::Rough);
+    run(1_813_134, Scenario::Rough);
+    run(13_812_041, Scenario::Split);
+    run(14_811_232, Scenario::Returning);
 }
 
 #[test]

@@ -75,6 +75,8 @@ pub(super) enum Scenario {
     Rivals,
     /// Nodes without files are restarted with another configuration.
     Reconfiguration,
+    /// Under `majority`, at least half of the nodes freeze. Another one fails when they continue.
+    FrozenQuorum,
 }
 
 /// How long a cluster may take to recover.
@@ -87,7 +89,7 @@ impl Scenario {
         let write_acks = usize::from(match self {
             Self::Several | Self::Replicas | Self::Dwindling | Self::Upgrade => true,
             Self::Rivals => false,
-            Self::ThinLinks => random.u8(..4) == 0,
+            Self::ThinLinks | Self::FrozenQuorum => random.u8(..4) == 0,
             // Mostly use `write-acks 0` in these scenarios, because otherwise an isolated node could not write.
             Self::Rough | Self::Split | Self::Returning | Self::Flapping | Self::Restart | Self::Shattered => {
                 random.u8(..3) == 0
@@ -107,6 +109,7 @@ impl Scenario {
             Self::Rough | Self::Returning | Self::LateNetwork | Self::Autoscaling if random.u8(..3) == 0 => {
                 Options { policy: PartitionPolicy::Majority, ..options }
             }
+            Self::FrozenQuorum => Options { policy: PartitionPolicy::Majority, ..options },
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
             Self::Blackout | Self::FalseStart | Self::Restart | Self::InTurn => Options { has_dir: true, ..options },
@@ -165,6 +168,7 @@ impl Scenario {
                 Self::LostClaim => play_lost_ownership_claim(world),
                 Self::Split => play_partition(world),
                 Self::Returning => play_return_then_crash(world),
+                Self::FrozenQuorum => play_frozen_quorum(world),
                 Self::Shattered => play_stepwise_heal_with_crash(world),
                 Self::Flapping => play_repeated_isolation(world),
                 Self::InTurn => routine::restart_in_turn(world),
@@ -349,6 +353,21 @@ fn play_return_then_crash(world: &mut World) {
     let is_killed = |other: &usize| if kills_others { !away.contains(other) } else { *other == any };
     (0..world.hosts.len()).filter(is_killed).for_each(|other| world.kill(other));
     world.run_for_random(0..4_000);
+    recover(world);
+}
+
+fn play_frozen_quorum(world: &mut World) {
+    let (mut hosts, ms) = (world.active_hosts(), world.random.u64(1_500..9_000));
+    world.random.shuffle(&mut hosts);
+    world.history.cut_off.extend(0..world.hosts.len());
+    let awake = world.random.usize(1..=hosts.len() / 2);
+    hosts[awake..].iter().for_each(|host| world.freeze(*host, ms));
+    world.run(ms);
+    match world.random.u8(..4) {
+        0 => world.cut_off(&BTreeSet::from([hosts[0]]), false),
+        _ => world.kill(hosts[0]),
+    }
+    world.run_for_random(0..15_000);
     recover(world);
 }
 

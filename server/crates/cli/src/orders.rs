@@ -71,7 +71,7 @@ pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
                 .chain(members.iter().map(String::as_str))
                 .collect();
             Client::connect(target)?.query(&words)?;
-            print_line(&format!("forgotten: {}; slots that only these held begin empty", members.join(", ")));
+            print_line(&format!("forgotten: {}; slots that waited for these may begin empty", members.join(", ")));
             Ok(())
         }
         AdminCommand::Weight(target, None) => {

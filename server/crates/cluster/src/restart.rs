@@ -82,20 +82,34 @@ pub struct SnapshotHeader {
 }
 
 impl SnapshotHeader {
-    /// Whether the sender of `offer` may have served clients after this snapshot was saved. Clocks of different nodes
+    /// Whether the sender of an offer may have served clients after this snapshot was saved. Clocks of different nodes
     /// are compared only if the sender was not a member when the snapshot was saved.
-    pub(crate) fn is_outdated_by(&self, offer: &Offer) -> bool {
-        let has_gone_on = |run| {
-            self.absent.contains(&run)
-                && !offer.stayed.is_empty()
-                && !offer.stayed.iter().any(|stayed| self.members.iter().any(|member| member.dir_id == stayed.dir_id))
-        };
+    pub(crate) fn is_outdated_by(&self, offers: &[&Offer], awaits_offers: bool) -> bool {
         let has_run_again =
             |run: NodeRun| self.absent.iter().filter(|it| it.dir_id == run.dir_id).max().is_some_and(|it| *it < run);
-        offer.served.is_some_and(|run| match self.members.iter().find(|member| member.dir_id == run.dir_id) {
-            Some(member) => run.generation > member.generation,
-            None => offer.was_cut_off || has_gone_on(run) || has_run_again(run) || run.generation > self.saved_ms,
+        offers.iter().any(|offer| {
+            let has_gone_on = |run| self.absent.contains(&run) && self.has_ended_apart(offer, offers, awaits_offers);
+            offer.served.is_some_and(|run| match self.members.iter().find(|member| member.dir_id == run.dir_id) {
+                Some(member) => run.generation > member.generation,
+                None => offer.was_cut_off || has_gone_on(run) || has_run_again(run) || run.generation > self.saved_ms,
+            })
         })
+    }
+
+    /// Whether the sender of `offer` has stopped without leaving its keys to this snapshot's members, either directly
+    /// or through nodes that left after it. Undecided, and so `false`, while the offer of such a node is awaited.
+    fn has_ended_apart(&self, offer: &Offer, offers: &[&Offer], awaits_offers: bool) -> bool {
+        let (mut successors, mut seen) = (offer.stayed.clone(), BTreeSet::new());
+        while let Some(run) = successors.pop() {
+            let next = offers.iter().find(|offer| offer.served == Some(run));
+            if self.members.iter().any(|member| member.dir_id == run.dir_id) || next.is_none() && awaits_offers {
+                return false;
+            }
+            if let Some(next) = next.filter(|_| seen.insert(run)) {
+                successors.extend(&next.stayed);
+            }
+        }
+        !offer.stayed.is_empty()
     }
 }
 
@@ -136,7 +150,7 @@ impl<'a> RestoreSources<'a> {
     /// Selects the usable snapshots. The snapshot of a planned stop is outdated if any node has served since, because
     /// its clients may have deleted keys.
     pub fn of(offers: &'a BTreeMap<Identity, Offer>) -> Self {
-        let is_void = |header: &SnapshotHeader| offers.values().any(|offer| header.is_outdated_by(offer));
+        let is_void = |header: &SnapshotHeader| header.is_outdated_by(&Vec::from_iter(offers.values()), false);
         let headers = offers.iter().filter_map(|(node, offer)| Some((*node, offer.snapshot.as_ref()?)));
         Self { offers, usable: headers.filter(|(_, header)| !header.is_of_stop || !is_void(header)).collect() }
     }
@@ -262,6 +276,16 @@ mod tests {
                 is_used
             );
         }
+    }
+
+    #[test]
+    fn absent_member_voids_no_stop_that_its_keys_have_reached_through_another_node() {
+        let header = SnapshotHeader { absent: vec![run(7, 5)], ..offer_after_planned_stop(1).1.snapshot.unwrap() };
+        let left = |served, to| Offer { served: Some(served), stayed: vec![to], ..Offer::default() };
+        let first = left(run(7, 5), run(8, 5));
+        assert!(!header.is_outdated_by(&[&first], true) && header.is_outdated_by(&[&first], false));
+        assert!(!header.is_outdated_by(&[&first, &left(run(8, 5), run(1, 10))], false));
+        assert!(header.is_outdated_by(&[&first, &left(run(8, 5), run(7, 5))], true));
     }
 
     #[test]

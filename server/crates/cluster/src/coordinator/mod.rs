@@ -199,7 +199,9 @@ impl Coordinator {
         let before = std::mem::replace(&mut self.members, MembershipSummary::of(&view, self.me));
         let view_before = std::mem::replace(&mut self.view, view);
         self.publishing.schedule_at(io.now_ms + self.settings.placement_debounce_ms);
-        if self.members == before {
+        // A member that was forgotten returns as one that leaves, until its own info arrives.
+        let is_back = view_before.live().any(|it| it.info.is_leaving && self.may_receive_slots(&it.info.identity));
+        if self.members == before && !is_back {
             return;
         }
         self.delay_replicas_without_quorum(io.now_ms);
@@ -376,9 +378,9 @@ impl Coordinator {
         self.settings.whole_slots = slots;
     }
 
-    /// Sets what happens without a quorum.
-    pub fn set_partition_policy(&mut self, policy: PartitionPolicy) {
-        self.settings.policy = policy;
+    /// Sets what happens without a quorum, and how many replicas must confirm a write.
+    pub fn set_write_policy(&mut self, policy: PartitionPolicy, write_acks: usize) {
+        (self.settings.policy, self.settings.write_acks) = (policy, write_acks);
     }
 
     fn owns(&self, slot: u16) -> bool {

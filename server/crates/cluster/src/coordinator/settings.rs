@@ -15,6 +15,8 @@ pub struct Settings {
     pub whole_slots: Vec<u16>,
     /// The behaviour without a quorum.
     pub policy: PartitionPolicy,
+    /// How many replicas must confirm a write (`write-acks`).
+    pub write_acks: usize,
     /// A placement is made this long after the last change of members, so that several changes cause one placement.
     pub placement_debounce_ms: u64,
     /// After a change of members, a placement that leaves out a living member is ignored for this long.
@@ -52,6 +54,7 @@ impl Default for Settings {
             replicas: 1,
             whole_slots: Vec::new(),
             policy: PartitionPolicy::default(),
+            write_acks: 0,
             placement_debounce_ms: 400,
             placement_wait_ms: 2_000,
             placement_check_ms: 10_000,

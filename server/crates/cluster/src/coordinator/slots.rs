@@ -98,6 +98,7 @@ impl Coordinator {
             quorum: members.quorum,
             misses_members: members.misses_members,
             policy: self.settings.policy,
+            write_acks: self.settings.write_acks,
             has_departed: self.has_departed,
             witnesses: &self.thaw.witnesses,
             is_planned_owner: self.placement.as_ref().and_then(|placement| placement.owner(slot)) == Some(self.me),

@@ -169,12 +169,15 @@ impl Step<'_> {
         theirs: Arc<ChangeList>,
         mine: &ChangeList,
     ) {
+        if !self.context.is_alive(&from) {
+            return;
+        }
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);
         if let Some(rival) = self.rival().filter(|rival| has_yielded && rival.claim.firm == self.row.claim.firm) {
             self.resume_in_new_epoch(&rival.clone());
         }
-        if !self.slot.is_serving() || !self.context.is_alive(&from) {
+        if !self.slot.is_serving() {
             return;
         }
         let is_fed = self.row.replicas.contains(&from) || self.slot.copy_targets().contains(&from);

@@ -42,7 +42,10 @@ impl Step<'_> {
     pub(super) fn adopt_row(&mut self, row: Row) {
         let me = self.context.me;
         let before = std::mem::replace(self.row, row);
-        self.slot.has_seen_rival &= self.row.claim == before.claim;
+        if self.row.claim != before.claim {
+            // An owner that wins a dispute sends its row before the rival's deletions. Its claim is firm only after them.
+            self.slot.has_seen_rival = (self.row.owner, self.row.claim.firm) == (before.owner, before.claim.firm);
+        }
         let has_new_epoch = before.epoch != self.row.epoch;
         if has_new_epoch {
             self.set_role(Role::Follower);
@@ -156,9 +159,9 @@ impl Step<'_> {
         let best = candidates.max_by_key(|(node, held)| (is_in_sync(node, held), held.at.seq, Reverse(place(node))));
         let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_TIMEOUT_MS;
         let is_lagging = self.context.is_lagging;
-        let may_go_on =
-            has_heard_enough && (is_in_sync(&me, &mine) && !is_lagging || !self.must_wait_for_missing_holder(false));
         let verdict = if is_lagging { Verdict::Flush(StalenessReason::ServedSince) } else { self.freshness_verdict() };
+        let keeps_all_keys = is_in_sync(&me, &mine) && matches!(verdict, Verdict::Serve(_));
+        let may_go_on = has_heard_enough && (keeps_all_keys || !self.must_wait_for_missing_holder(false));
         match best.map(|(best, _)| (best == me && may_go_on, verdict)) {
             Some((true, Verdict::Flush(_))) => self.fail_over(Vec::new(), self.context.start_mode_for_unproven_data()),
             Some((true, Verdict::Serve(_))) => {

@@ -91,6 +91,8 @@ pub struct Context<'a> {
     pub misses_members: bool,
     /// The behaviour without a quorum.
     pub policy: PartitionPolicy,
+    /// How many replicas must confirm a write (`write-acks`).
+    pub write_acks: usize,
     /// Whether this node has announced its departure, and so accepts no slot.
     pub has_departed: bool,
     /// Which members have sent their slot table rows since this node was last frozen.
@@ -227,9 +229,9 @@ pub struct Slot {
     /// Whether the slot was waiting for another node when this node froze. If so, `Event::Admitted` may be from before
     /// the freeze, and does not show that the data is current.
     was_waiting_at_freeze: bool,
-    /// Whether this replica, after a freeze, has ignored another node's takeover because it still sees the old owner
-    /// alive (`is_takeover_from_live_owner`). The node that took over may have executed writes, so this replica's data
-    /// may be stale.
+    /// Whether this replica, after a freeze, knows of a rival of its owner: it has ignored a takeover
+    /// (`is_takeover_from_live_owner`), or its owner has just won a dispute. The rival may have executed writes, so
+    /// this replica's data may be stale.
     has_seen_rival: bool,
     sent_changes: Option<Box<SentChangeList>>,
 }
@@ -571,6 +573,7 @@ mod tests {
             quorum: 2,
             misses_members: false,
             policy: PartitionPolicy::Available,
+            write_acks: 0,
             has_departed: false,
             witnesses: &Witnesses::default(),
             is_planned_owner: false,

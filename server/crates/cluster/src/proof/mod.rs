@@ -166,20 +166,27 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let are_enough = has_answered(&row.owner) || holders().all(has_answered) || does_quorum_know;
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
             let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
-            // A member that was frozen at the same time may have missed a takeover as well. So require a reply from a
-            // member that was not frozen, unless no takeover was possible without the former members that have replied.
+            // A member that was frozen at the same time may have missed the same writes. So require a reply from a
+            // member that was not frozen, unless the silent members were too few to write. Even under `majority` a
+            // holder needs only its `write-acks`: it declares the frozen members dead one by one, and writes meanwhile.
             let witnesses = || known_before.iter().filter(|node| has_answered(node));
             let silent = known_before.len() - witnesses().count();
-            let needed_to_take_over = if writes_need_quorum { context.quorum } else { 1 };
-            let is_gap_covered = witnesses().any(|node| silent < needed_to_take_over || !also_frozen.contains(node));
+            let is_holder_silent = !holders().all(has_answered);
+            let needed_to_write = match context.policy {
+                PartitionPolicy::Available => 1,
+                PartitionPolicy::Majority if is_holder_silent => context.quorum.min(1 + context.write_acks),
+                PartitionPolicy::Majority => context.quorum,
+            };
+            let is_gap_covered = witnesses().any(|node| silent < needed_to_write || !also_frozen.contains(node));
             let is_late = |node| !has_answered(node) && !has_ended(node);
             let expects_late_thaw = may_wait && !also_frozen.is_empty() && known_before.iter().any(is_late);
+            let may_learn_more = !(has_quorum && are_enough) || holders().any(is_late);
             match is_in_sync {
                 _ if context.witnesses.has_pending_answers(context.others) => Wait,
                 false => Flush(StalenessReason::ServedSince),
                 true if known_before.is_empty() || is_irreplaceable => Serve(FreshnessProof::Alone),
                 true if are_enough && is_gap_covered => Serve(FreshnessProof::InSync),
-                true if writes_need_quorum && !(has_quorum && are_enough) || expects_late_thaw => Wait,
+                true if writes_need_quorum && may_learn_more || expects_late_thaw => Wait,
                 true => Flush(StalenessReason::NoWitness),
             }
         }
@@ -193,7 +200,7 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
                 None if file.is_node_alone => Ok(FreshnessProof::Configured),
                 Some(header) if Some(header.cluster) != cluster => Err(StalenessReason::OtherCluster),
                 Some(header) if header.is_of_stop && !file.is_too_old => {
-                    let is_outdated = offers.iter().any(|offer| header.is_outdated_by(offer));
+                    let is_outdated = header.is_outdated_by(offers, awaits_members);
                     if is_outdated { Err(StalenessReason::ServedSince) } else { Ok(FreshnessProof::Restored) }
                 }
                 Some(_) if file.has_save_points && !file.is_node_alone => Ok(FreshnessProof::Configured),

@@ -58,6 +58,9 @@ pub(super) const TICKS_PER_HEARTBEAT: u64 = 50;
 const TICKS_PER_READ_ROUTE_UPDATE: u64 = 10;
 /// The interval, in ticks, at which the catalog is compared with that of a random member.
 const TICKS_PER_CATALOG_SYNC: u64 = 50;
+/// After a longer freeze a node needs a proof, whatever `suspicion-timeout` is: an owner drops a silent replica after
+/// three seconds, and then writes without it.
+const HARMLESS_FREEZE_MS_MAX: u64 = 2_500;
 /// How many handoffs may begin in the whole cluster in one tick, if this node is idle.
 const HANDOFFS_PER_TICK_WHEN_IDLE: usize = 768;
 /// The handoff limit falls with this node's load: to 1/2 at this many commands per second, to 1/3 at twice as many, and
@@ -131,6 +134,7 @@ impl Coordination {
             shards: rondache_store::SHARDS as u16,
             replicas: settings.cluster.replicas,
             policy: partition_policy_of(&settings),
+            write_acks: settings.cluster.write_acks,
             ..Settings::default()
         };
         let coordinator = Coordinator::new(node.cluster.identity, settings, placer, fastrand::u64(..));
@@ -381,6 +385,14 @@ impl Coordination {
                  SET, ACL SETUSER or SHIELD SET",
             );
         }
+        if cluster.write_acks > cluster.replicas {
+            let what = "all writes are refused, because write-acks is above replicas".to_owned();
+            self.node.cluster.problems.raise(
+                problems::ONGOING_PROBLEM_TTL,
+                what,
+                "lower write-acks, or raise replicas",
+            );
+        }
         if !Arc::ptr_eq(before, &self.node.settings.load()) {
             self.node.enforce_acl_on_connections(&before.users);
             self.node.apply_settings();
@@ -397,9 +409,10 @@ impl Coordination {
     fn apply_settings(&mut self) {
         let settings = self.node.settings.load();
         let (replicas, policy) = (settings.cluster.replicas, partition_policy_of(&settings));
+        let write_acks = settings.cluster.write_acks;
         self.with_coordinator(|coordinator, io| {
             coordinator.set_replicas_per_slot(io.now_ms, replicas);
-            coordinator.set_partition_policy(policy);
+            coordinator.set_write_policy(policy, write_acks);
         });
         self.announce_placement_inputs();
     }
@@ -595,6 +608,7 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
     if view.live().count() > 1 {
         node.cluster.problems.obstacles.on_other_members();
         routing.set_clustered(true);
-        node.cluster.guard.arm(node.settings.load().cluster.suspicion_ms / 2, clock::boot_ms());
+        let harmless_ms = node.settings.load().cluster.suspicion_ms.min(HARMLESS_FREEZE_MS_MAX);
+        node.cluster.guard.arm(harmless_ms / 2, clock::boot_ms());
     }
 }
