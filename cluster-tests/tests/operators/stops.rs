@@ -1,6 +1,7 @@
 //! Planned stops, as clients and operators see them.
 
 use std::{
+    collections::BTreeSet,
     fs,
     net::{Ipv4Addr, SocketAddr, TcpStream},
     process::Command,
@@ -129,7 +130,14 @@ fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
     let status = node.status();
     let mut lags = status["members"].as_array().into_iter().flatten().filter_map(|member| member["lag_ms"].as_u64());
     assert!(lags.all(|ms| ms < 2000), "{status}");
-    node.wait_until("has no problem", |node| run_doctor(node).0);
+    let mut reports = BTreeSet::new();
+    node.wait_until("has no problem", |node| {
+        let (is_well, report) = run_doctor(node);
+        if reports.insert(report.clone()) {
+            println!("{report}");
+        }
+        is_well
+    });
 }
 
 #[test]

@@ -216,6 +216,22 @@ fn cluster_follows_the_configuration_of_nodes_without_files() {
     run_all(Scenario::Reconfiguration, &[Checked(Linearizable)]);
 }
 
+/// A slow disk delays the founder's first tick. By its clock, the joiner may be the older node.
+#[test]
+fn node_that_joins_a_slow_founder_waits_for_its_slot_table() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, world::Options { skew_ms_max: 100, ..Default::default() });
+        world.start(2);
+        world.set_clients_running(false);
+        world.freeze(0, 400);
+        world.drop_coordinator_messages_to(1);
+        world.run(2_000);
+        assert_eq!(world.reported_losses(), 0, "seed {seed}");
+        world.heal();
+        world.settle(scenarios::SETTLE_TIMEOUT_MS);
+    }
+}
+
 /// Orders of events that only one of thousands of seeds has. A change of a scenario or of the timing can spoil them.
 #[test]
 fn seeds_that_have_found_rare_faults_pass() {

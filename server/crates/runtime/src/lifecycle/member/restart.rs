@@ -136,6 +136,10 @@ impl Coordination {
                 return;
             }
         }
+        // An offer says that slots are vacant. It could overtake their rows, and make a joiner claim them again.
+        if self.restart.loading.is_none() && self.coordinator.table().is_complete() {
+            return self.complete_restart();
+        }
         let restart = &mut self.restart;
         // Send no `Offer` until a standalone `dump.rdb` is loaded. That file provides all slots, which an `Offer`
         // cannot express. A joining node waits for the missing offer, and so claims none of the slots meanwhile.
@@ -152,9 +156,6 @@ impl Coordination {
                 is_loaded => self.end_loading(&slots, is_loaded.unwrap_or(false)),
             }
             return;
-        }
-        if self.coordinator.table().is_complete() {
-            return self.complete_restart();
         }
         restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
         let is_member_wait_over = self.update_member_wait();
