@@ -111,7 +111,8 @@ fn full_disk_is_reported_and_users_are_saved_once_there_is_room() {
     let node = &mut start_filled_cluster(1, &[]).nodes[0];
     let file = node.cluster_file().with_extension("catalog");
     // The failed write removes its temporary file, so the disk is full only once.
-    std::os::unix::fs::symlink("/dev/full", file.with_added_extension(node.pid().to_string())).unwrap();
+    let temporary = file.with_added_extension(node.pid().to_string());
+    node.wait_until("has ended its first write", |_| std::os::unix::fs::symlink("/dev/full", &temporary).is_ok());
     assert_eq!(node.connect_raw().query_text("ACL SETUSER reader"), "OK");
     node.wait_until("reports it", |node| node.log().contains("the disk of 'dir' is full"));
     node.wait_until("has saved", |_| std::fs::read_to_string(&file).is_ok_and(|text| text.contains("reader")));
