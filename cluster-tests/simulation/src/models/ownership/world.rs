@@ -219,6 +219,7 @@ impl World {
             quorum: self.quorum(),
             misses_members: all.clone().any(|node| !contains_node(sees | forgotten, node)),
             policy: config.policy,
+            replicas: config.replicas,
             write_acks: config.write_acks,
             has_departed: false,
             witnesses: &self.nodes[at].witnesses.clone(),

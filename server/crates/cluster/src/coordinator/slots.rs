@@ -98,6 +98,7 @@ impl Coordinator {
             quorum: members.quorum,
             misses_members: members.misses_members,
             policy: self.settings.policy,
+            replicas: self.settings.replicas,
             write_acks: self.settings.write_acks,
             has_departed: self.has_departed,
             witnesses: &self.thaw.witnesses,

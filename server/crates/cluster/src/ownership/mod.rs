@@ -91,6 +91,8 @@ pub struct Context<'a> {
     pub misses_members: bool,
     /// The behaviour without a quorum.
     pub policy: PartitionPolicy,
+    /// How many replicas a slot should have.
+    pub replicas: usize,
     /// How many replicas must confirm a write (`write-acks`).
     pub write_acks: usize,
     /// Whether this node has announced its departure, and so accepts no slot.
@@ -557,6 +559,8 @@ impl Step<'_> {
 
 #[cfg(test)]
 mod tests {
+    use rondache_protocol::bus::changes::{Change, Kind};
+
     use super::*;
     use crate::{simulation::info, table::Claim};
 
@@ -565,14 +569,36 @@ mod tests {
         let [me, owner, claimant] = [1, 2, 3].map(|id| info(id, 1).identity);
         let mut row = Row::first(0, owner, Claim::firm(1));
         let handoff = Row { version: 0, replicas: vec![claimant], ..Row::first(0, me, row.claim.next_provisional()) };
+        let input = Input::Row(claimant, handoff.clone());
+        let outputs = step_among_three(&mut Slot::default(), &mut row, input);
+        assert_eq!((row, outputs.contains(&Output::Broadcast)), (handoff.with_owner_resigned(), true));
+    }
+
+    #[test]
+    fn sent_changes_are_kept_until_their_receiver_has_a_replica() {
+        let [owner, third] = [2, 3].map(|id| info(id, 1).identity);
+        let changes = vec![Change { hash: 1, seq: 1, age_ms: 0, db: 0, kind: Kind::Replace }];
+        let sent_changes = SentChangeList::keep(&ChangeList { changes, ..ChangeList::default() }, owner, 0);
+        let mut slot = Slot { sent_changes, ..Slot::default() };
+        for replicas in [vec![], vec![third]] {
+            let mut row = Row { replicas, ..Row::first(0, owner, Claim::firm(1)) };
+            step_among_three(&mut slot, &mut row, Input::Members);
+            assert_eq!(slot.changes_owed_to(third).is_some(), row.replicas.is_empty());
+        }
+    }
+
+    /// Makes a step at node 1, which has no data, and sees nodes 2 and 3 alive.
+    fn step_among_three(slot: &mut Slot, row: &mut Row, input: Input) -> Vec<Output> {
+        let [me, others @ ..] = [1, 2, 3].map(|id| info(id, 1).identity);
         let context = Context {
             me,
             now_ms: 0,
             standing: &|node| if node.generation == 0 { Standing::Gone } else { Standing::Alive },
-            others: &[owner, claimant],
+            others: &others,
             quorum: 2,
             misses_members: false,
             policy: PartitionPolicy::Available,
+            replicas: 1,
             write_acks: 0,
             has_departed: false,
             witnesses: &Witnesses::default(),
@@ -581,7 +607,6 @@ mod tests {
             is_whole_database: false,
             held: Some(HeldData::default()),
         };
-        let outputs = step(&mut Slot::default(), &mut row, Input::Row(claimant, handoff.clone()), &context);
-        assert_eq!((row, outputs.contains(&Output::Broadcast)), (handoff.with_owner_resigned(), true));
+        step(slot, row, input, &context)
     }
 }

@@ -56,13 +56,14 @@ impl Step<'_> {
         }
     }
 
-    /// Drops the kept change list once it need not be resent. Either the owner has a replica, so the changes survive
-    /// the owner's death, or no node is left that could serve older values.
+    /// Drops the kept change list once the owner has a replica, so the changes survive the owner's death. That all
+    /// members are back does not show that the owner has met them, so it suffices only if no replica will come.
     pub(super) fn drop_sent_changes_if_safe(&mut self) {
         let row = &*self.row;
         let is_shared = !row.replicas.is_empty();
         let is_undisputed = row.claim.provisional == 0 && row.learners.is_empty() && !self.context.misses_members;
-        if self.data.is_some_and(|data| !data.has_own_changes()) && (is_shared || is_undisputed) {
+        let is_final = self.context.replicas == 0 && is_undisputed && self.context.is_alive(&row.owner);
+        if self.data.is_some_and(|data| !data.has_own_changes()) && (is_shared || is_final) {
             self.slot.sent_changes.take_if(|sent| row.owner == sent.owner || row.replicas.contains(&sent.owner));
         }
     }
