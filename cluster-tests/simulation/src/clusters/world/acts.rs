@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rondache_config::cluster::PartitionPolicy;
 use rondache_peers::thread::net::JoinedAs;
 use rondache_protocol::resp::value::Value;
 
@@ -48,6 +49,10 @@ impl World {
         if self.faults.faulty.contains(&host) {
             self.faults.killed.insert(node.identity);
             self.faults.killed_ms = self.now_ms;
+        } else if self.faults.has_cut && !node.view.has_quorum() && self.options.policy == PartitionPolicy::Available {
+            // It leaves one half of an even split, so its successor may give the other half the quorum. Slots without a
+            // holder there stay empty: row 4 of the guarantees.
+            self.faults.faulty.insert(host);
         }
         self.end_wires_of(&node.identity);
         let now = self.now();
