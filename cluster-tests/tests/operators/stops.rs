@@ -134,7 +134,7 @@ fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
     node.wait_until("has no problem", |node| {
         let (is_well, report) = run_doctor(node);
         if reports.insert(report.clone()) {
-            println!("{report}");
+            eprintln!("{report}");
         }
         is_well
     });
