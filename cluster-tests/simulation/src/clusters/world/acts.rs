@@ -49,9 +49,9 @@ impl World {
         if self.faults.faulty.contains(&host) {
             self.faults.killed.insert(node.identity);
             self.faults.killed_ms = self.now_ms;
-        } else if self.faults.has_cut && !node.view.has_quorum() && self.options.policy == PartitionPolicy::Available {
-            // It leaves one half of an even split, so its successor may give the other half the quorum. Slots without a
-            // holder there stay empty: row 4 of the guarantees.
+        } else if self.faults.is_cut_in_halves && self.options.policy == PartitionPolicy::Available {
+            // Its successor may give the other half the quorum. Slots without a holder there stay empty: row 4 of the
+            // guarantees.
             self.faults.faulty.insert(host);
         }
         self.end_wires_of(&node.identity);
@@ -236,6 +236,7 @@ impl World {
         let nodes_on =
             |hosts: &&BTreeSet<usize>| self.active_hosts().into_iter().filter(|host| hosts.contains(host)).count();
         let smaller = std::cmp::min_by_key(side, &rest, nodes_on);
+        self.faults.is_cut_in_halves |= nodes_on(&side) == nodes_on(&&rest);
         self.faults.mark_faulty(smaller.iter().copied(), self.now_ms);
         self.faults.has_cut = true;
         self.faults.is_split |= self.are_clients_on && !smaller.is_subset(&self.hosts_without_clients);
@@ -273,6 +274,7 @@ impl World {
     pub(in crate::clusters) fn heal(&mut self) {
         self.add_to_trace(&"heal");
         self.network.heal();
+        self.faults.is_cut_in_halves = false;
         self.cut_off_retired_hosts();
         // Bytes that are queued on a thin link have their times of arrival already, so let them be sent anew.
         let thin = std::mem::take(&mut self.wires.stream_bytes_per_s);

@@ -48,6 +48,8 @@ pub(in crate::clusters) struct Faults {
     pub(super) freezes_ms: BTreeSet<u64>,
     /// Whether the network has failed.
     pub(super) has_cut: bool,
+    /// Whether a cut with equally many nodes on both sides is in place now.
+    pub(super) is_cut_in_halves: bool,
     /// Whether replication streams were too thin for the writes.
     pub(super) has_thin_links: bool,
     /// Whether a node has seen an owner fail that had named it as lagging. Its replicas give no values then.
