@@ -91,6 +91,14 @@ pub enum ClientError {
         /// How the reply differs from the expected one.
         problem: String,
     },
+    /// A member has only ports with TLS, or only ports without, and the tool's flags are for the other kind.
+    #[error("{node} can be asked only {}", if *needs_tls { "with --tls --cacert FILE" } else { "without --tls" })]
+    OtherKindOfPort {
+        /// The member's main port.
+        node: String,
+        /// Whether that port has TLS.
+        needs_tls: bool,
+    },
     /// The node is still looking for its cluster.
     #[error("this node is not in a cluster yet; its log says what it has found at its seeds")]
     NoCluster,

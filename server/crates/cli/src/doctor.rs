@@ -85,27 +85,23 @@ fn check_member(
     member: &MemberStatus,
     hints: &mut BTreeSet<Problem>,
 ) -> Vec<Problem> {
-    let Some((addrs, target)) = member.addrs.for_clients(target.tls.is_some()).zip(target.at_member(member)) else {
-        return vec![problem(
-            "it has no port like the first node's".to_owned(),
-            "give all members a tls-port, or a port",
-        )];
-    };
-    let ports = [("clients", addrs.main), ("cluster clients", addrs.redirect), ("reads from replicas", addrs.replica)];
+    let ports = member.addrs.for_clients(target.tls.is_some()).into_iter().flat_map(|addrs| {
+        [("clients", addrs.main), ("cluster clients", addrs.redirect), ("reads from replicas", addrs.replica)]
+    });
     // Skip the port checks for a member declared dead, but still ask for its status: it may only be cut off.
     let is_dead = member.state == MemberState::Dead;
-    let ports = ports.into_iter().chain([("HTTP", member.addrs.admin)]).filter(|_| !is_dead);
+    let ports = ports.chain([("HTTP", member.addrs.admin)]).filter(|_| !is_dead);
     let mut problems: Vec<Problem> = ports.filter_map(check_port).collect();
     if first.me() == Some(member) {
         problems.extend(first.problems.iter().cloned());
         return problems;
     }
-    match Client::connect(&target).and_then(|mut client| client.status()) {
-        Ok(status) if status.me().is_none_or(|me| me.id != member.id) => {
+    match target.at_member(member).and_then(|target| Ok((Client::connect(&target)?.status()?, target))) {
+        Ok((status, target)) if status.me().is_none_or(|me| me.id != member.id) => {
             let what = format!("another node answers at {}, which it advertises", target.node);
             problems.push(problem(what, "start it with --advertise HOST[:PORT]"));
         }
-        Ok(status) => {
+        Ok((status, _)) => {
             if status.live_members != first.live_members {
                 let what =
                     format!("it sees {} live members, the first node {}", status.live_members, first.live_members);
@@ -115,6 +111,10 @@ fn check_member(
             hints.extend(status.hints);
         }
         Err(_) if is_dead => {}
+        Err(error @ ClientError::OtherKindOfPort { .. }) => problems.push(problem(
+            format!("it was not checked: {error}"),
+            "repeat the check that way, at that address; all members should have the same kinds of ports",
+        )),
         Err(error) => problems.push(problem(format!("it cannot be asked: {error}"), "run this check on its machine")),
     }
     problems

@@ -15,13 +15,18 @@ pub mod transfer;
 
 use std::{ffi::OsString, net::Ipv6Addr, path::PathBuf, time::Duration};
 
-use clap::{Arg, ArgAction, ArgMatches, Command, error::ErrorKind, parser::ValueSource, value_parser};
+use clap::{
+    Arg, ArgAction, ArgMatches, Command,
+    error::{ContextKind, ErrorKind},
+    parser::ValueSource,
+    value_parser,
+};
 use clap_complete::Shell;
 use rondache_config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings, sizes};
 use rondache_request::REDIS_VERSION;
 use rondache_status::{MemberStatus, problems::AdvisedCommand};
 
-use self::{orders::AdminCommand, status::StatusOptions};
+use self::{client::ClientError, orders::AdminCommand, status::StatusOptions};
 
 /// The default port of the first node of a demo.
 pub const DEMO_PORT: u16 = 7001;
@@ -39,6 +44,16 @@ const EXPECTED_COMMANDS: [(&[&str], &str); 4] = [
     (&["join", "start", "run"], "without a command, 'rondache' runs a node; '--join HOST:PORT' adds it to a cluster"),
     (&["cli", "ping", "get", "set", "info"], "use redis-cli, or 'rondache call PING'"),
 ];
+
+/// Flags that people try, and what to use instead.
+const EXPECTED_FLAGS: [(&str, &str); 4] = [
+    ("-u", "give the parts of the URL by --node HOST:PORT, --user, -a and --tls"),
+    ("-n", "the tools select no database; use redis-cli for that"),
+    ("--insecure", "--cacert also takes a self-signed certificate, and --sni the name in it"),
+    ("--ttl-jitter-min-size", "--ttl-jitter-keys names the keys that get jitter at any size"),
+];
+/// The flags that choose the nodes of `rondache call`.
+const NODE_FLAGS: [&str; 7] = ["-h", "-p", "-s", "--host", "--port", "--node", "--all"];
 
 /// Options of the demo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,10 +158,11 @@ pub fn parse(
         return Err(clap_command().error(ErrorKind::UnknownArgument, message).into());
     }
     // A tool's `-h` names a host, as that of redis-cli does. With nothing behind it, it asks for help.
-    if let Some(last) = args.last_mut().filter(|last| is_tool && *last == "-h") {
+    let may_ask = is_tool && (first != "call" || args.len() == 3);
+    if let Some(last) = args.last_mut().filter(|last| may_ask && *last == "-h") {
         *last = "--help".into();
     }
-    let matches = clap_command().try_get_matches_from(&args)?;
+    let matches = clap_command().try_get_matches_from(&args).map_err(with_tip_for_flag)?;
     let target = |matches| parse_target(matches, &environment);
     Ok(match matches.subcommand() {
         Some(("demo", matches)) => Invocation::Demo(DemoOptions {
@@ -163,7 +179,7 @@ pub fn parse(
         Some(("advise", matches)) => Invocation::Advise(target(matches)?, matches.get_flag("json")),
         Some(("call", matches)) => Invocation::Order(AdminCommand::Call {
             target: target(matches)?,
-            words: matches.get_many("words").into_iter().flatten().cloned().collect(),
+            words: parse_call_words(matches, &args)?,
             is_for_all: matches.get_flag("all"),
         }),
         Some(("admit", matches)) => Invocation::Order(AdminCommand::Admit(target(matches)?)),
@@ -204,6 +220,28 @@ pub fn parse(
         }
         _ => Invocation::Serve(Box::new(Settings::from_sources(args, environment)?)),
     })
+}
+
+fn with_tip_for_flag(error: clap::Error) -> clap::Error {
+    let unknown = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
+    match EXPECTED_FLAGS.iter().find(|(flag, _)| *flag == unknown) {
+        Some((flag, tip)) => clap_command().error(error.kind(), format!("there is no flag '{flag}'\n\n  tip: {tip}")),
+        None => error,
+    }
+}
+
+/// Refuses `call DEL key -p 7001`, which would delete three keys at the default port.
+fn parse_call_words(matches: &ArgMatches, args: &[OsString]) -> Result<Vec<String>, clap::Error> {
+    let words: Vec<String> = matches.get_many("words").into_iter().flatten().cloned().collect();
+    let is_escaped = args.iter().nth_back(words.len()).is_some_and(|arg| arg == "--");
+    let is_flag = |word: &&String| NODE_FLAGS.contains(&word.split('=').next().unwrap_or_default());
+    match words.iter().find(is_flag).filter(|_| !is_escaped) {
+        Some(flag) => {
+            let message = format!("write '{flag}' before '{}'; to send it as an argument, write '--' there", words[0]);
+            Err(clap_command().error(ErrorKind::UnknownArgument, message))
+        }
+        None => Ok(words),
+    }
 }
 
 fn parse_timeout(matches: &ArgMatches) -> Duration {
@@ -266,16 +304,20 @@ impl Target {
         format!("{}{}\n", output::COMMAND_INDENT, command.line(&[node, &self.login_flags].concat()))
     }
 
-    /// The same login at another member. `None`: it has no port with TLS, or none without, as this target has.
-    pub(crate) fn at_member(&self, member: &MemberStatus) -> Option<Self> {
-        let node = member.named(member.addrs.for_clients(self.tls.is_some())?.main).to_string();
+    /// The same login at another member. Fails if it has no port with TLS, or none without, as this target has.
+    pub(crate) fn at_member(&self, member: &MemberStatus) -> Result<Self, ClientError> {
+        let Some(addrs) = member.addrs.for_clients(self.tls.is_some()) else {
+            let node = member.named(member.addrs.client).to_string();
+            return Err(ClientError::OtherKindOfPort { node, needs_tls: self.tls.is_none() });
+        };
+        let node = member.named(addrs.main).to_string();
         let mut target = Self { node, is_default: false, ..self.clone() };
         // If the member has no host name, verify its certificate against the one from `--node`, because the certificate
         // may not list the member's IP address.
         if let (Some(tls), Some((host, _)), None) = (&mut target.tls, self.node.rsplit_once(':'), &member.hostname) {
             tls.name.get_or_insert_with(|| host.trim_matches(['[', ']']).to_owned());
         }
-        Some(target)
+        Ok(target)
     }
 }
 
@@ -471,9 +513,14 @@ mod tests {
     fn habits_of_other_tools_work_or_get_a_tip() {
         let Ok(Invocation::Doctor(target)) = parsed(&["doctor", "-h", "::1", "-p", "7", "-a", "pw"]) else { panic!() };
         assert_eq!(target.advise(&AdvisedCommand::Leave).trim(), "rondache leave --node '[::1]:7' --askpass");
+        let escaped = parsed(&["call", "-p", "7", "--", "GET", "-h"]);
+        assert!(matches!(escaped, Ok(Invocation::Order(AdminCommand::Call { words, .. })) if words == ["GET", "-h"]));
         for (args, text) in [
             (&["doctor", "-h"][..], "--askpass"),
             (&["backup"], "rondache export"),
+            (&["status", "-u", "redis://a"], "--node"),
+            (&["call", "-n", "8", "DBSIZE"], "use redis-cli"),
+            (&["call", "DEL", "a", "-p", "7"], "write '-p' before 'DEL'"),
             (&["-h", "a", "status"], "comes first"),
         ] {
             assert!(parsed(args).is_err_and(|error| error.to_string().contains(text)), "{args:?}");

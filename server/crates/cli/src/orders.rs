@@ -71,7 +71,10 @@ pub fn run(order: &AdminCommand) -> Result<(), ClientError> {
                 .chain(members.iter().map(String::as_str))
                 .collect();
             Client::connect(target)?.query(&words)?;
-            print_line(&format!("forgotten: {}; slots that waited for these may begin empty", members.join(", ")));
+            print_line(&format!(
+                "forgotten: the dead members named {}; slots that waited for these may begin empty",
+                members.join(", ")
+            ));
             Ok(())
         }
         AdminCommand::Weight(target, None) => {
@@ -97,13 +100,14 @@ fn call(target: &Target, words: &[String]) -> Result<String, ClientError> {
     Ok(show(&Client::connect(target)?.query(&Vec::from_iter(words.iter().map(String::as_str)))?))
 }
 
-/// Sends a command to each live member, also after it has failed at one.
+/// Sends a command to each live member, also after it has failed at one. Sends nothing unless the flags for TLS fit all.
 fn call_all(target: &Target, words: &[String]) -> Result<(), ClientError> {
     let (status, mut failed) = (Client::connect(target)?.status()?, Vec::new());
-    for member in status.members.iter().filter(|member| !member.state.is_gone()) {
-        let target = if status.me() == Some(member) { Some(target.clone()) } else { target.at_member(member) };
-        let target = target.ok_or_else(|| "it has no port like the first node's".to_owned());
-        let reply = target.and_then(|target| call(&target, words).map_err(|error| error.to_string()));
+    let members = status.members.iter().filter(|member| !member.state.is_gone());
+    let target_of = |member| if status.me() == Some(member) { Ok(target.clone()) } else { target.at_member(member) };
+    let targets: Vec<Target> = members.clone().map(target_of).collect::<Result<_, _>>()?;
+    for (member, target) in members.zip(targets) {
+        let reply = call(&target, words).map_err(|error| error.to_string());
         failed.extend(reply.is_err().then_some(member.name.as_str()));
         print_line(&format!("{}: {}", member.name, reply.unwrap_or_else(|error| error).replace('\n', "\n  ")));
     }
