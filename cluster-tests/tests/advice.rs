@@ -65,6 +65,27 @@ fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
     assert!(real > now + 0.02 && (predicted_hit_ratio(&report, "one_more") - real).abs() < 0.02, "{real}: {report}");
 }
 
+#[test]
+fn whole_database_gets_advice_for_memory_but_none_for_nodes() {
+    let node = NodeProcess::start_standalone(&["--maxmemory", "32mb", "--threads", "1", "--replicas", "0"]);
+    let mut link = node.connect();
+    call::<()>(&mut link, "SELECT 8");
+    let now = measure_hit_ratio(link);
+    let report = advice(&node);
+    let [one, two, double] = ["one_more", "two_more", "double"].map(|size| predicted_hit_ratio(&report, size) - now);
+    assert!(one < 0.01 && two < 0.01 && double > 0.02, "{now}: {report}");
+}
+
+#[test]
+fn node_with_a_password_says_that_a_second_one_needs_a_secret() {
+    let node = NodeProcess::start_standalone(&[]);
+    let mut link = node.connect();
+    for (line, needs_secret) in [("PING", false), ("CONFIG SET requirepass pw", true)] {
+        call::<()>(&mut link, line);
+        assert_eq!(call::<String>(&mut link, "RONDACHE STATUS").contains("rondache secret"), needs_secret);
+    }
+}
+
 /// An operator who pastes what the tools print. The nodes have a password, and an address that no other test uses.
 struct Operator {
     addr: SocketAddr,
@@ -161,11 +182,13 @@ fn advised_commands_work_as_printed() {
     third.wait_ready();
     programs::run(&mut operator.tool("status --wait"), b"");
 
+    redis::cmd("SHIELD").arg(&["SET", "it's $(false):", "LEASE", "0", "JITTER", "35"]).exec(&mut link).expect("a rule");
     for key in (0..200).map(|number| format!("it's $(false):{number}")) {
         (0..4).for_each(|_| redis::cmd("GET").arg(&key).exec(&mut link).expect("a miss"));
         (0..4).for_each(|_| redis::cmd("SET").arg(&key).arg(1).exec(&mut link).expect("no error"));
     }
     operator.mend(first, "advise", "loaded several times");
+    assert!(call::<Vec<String>>(&mut link, "CONFIG GET shield-rules")[1].contains("JITTER 35"));
 
     measure_hit_ratio(operator.connect());
     let join = operator.await_advice(first, "advise", "A fourth node");
@@ -187,11 +210,13 @@ fn advised_commands_work_as_printed() {
 
     drop(fourth);
     operator.mend(first, "doctor", "is dead, frozen or cut off");
+    call::<()>(&mut link, "CONFIG SET write-acks 1");
     second.kill();
     third.kill();
     first.wait_until("sees both deaths", |_| operator.read("doctor").matches("forget --force").count() == 2);
     assert!(!operator.tool("status").output().expect("bash").status.success());
     operator.mend(first, "status", "NO QUORUM");
+    operator.mend(first, "doctor", "too few live members");
     call::<()>(&mut link, "SET a 1");
 }
 

@@ -124,7 +124,7 @@ impl<'a> Cache<'a> {
         let is_tag = source.contains("tag:") || source.contains("conj:");
         if !is_tag && self.client.cmd(Cmd::new("SHIELD").arg("GET").arg(&template.head)).await? == Value::Null {
             doubts.push(format!(
-                "{source:?} has no rule, so a slow load can store an old value: SHIELD SET {:?}",
+                "{source:?} has no rule, so a slow load can store an old value. In redis-cli, send: SHIELD SET {:?}",
                 template.head
             ));
         }

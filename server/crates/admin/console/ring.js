@@ -70,7 +70,7 @@ function caption(moving, unowned) {
     unowned > 0 && html("p.error", {}, `${counted(unowned, "slot")} without an owner`),
     moving && html("p", {},
       html("progress", { max: moving.slots_done + moving.slots_left, value: moving.slots_done, "aria-label": "Slots moved" }),
-      `${counted(moving.slots_left, "slot")} to move`, eta),
+      `${counted(moving.slots_left, "slot")} to move or copy`, eta),
     html("p.muted", {}, `Each member's share${moving ? ", pale where it changes" : ""}.`));
 }
 

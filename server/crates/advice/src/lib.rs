@@ -117,9 +117,16 @@ impl ClusterShape {
 
     /// The cluster's capacity for keys with the node count of `size`, relative to its current capacity. Until the
     /// cluster has `replicas + 1` nodes, a new node adds only replicas and no capacity.
-    pub fn relative_capacity(self, size: ScenarioSize) -> f64 {
+    fn relative_capacity(self, size: ScenarioSize) -> f64 {
         let room = |nodes: usize| (nodes as f64 / (self.replicas + 1) as f64).max(1.0);
         room(self.node_count_at(size)) / room(self.nodes)
+    }
+
+    /// The room for one node's present keys with the node count of `size`, relative to their current room.
+    /// `whole_share` of their bytes is in whole databases, which do not spread over more nodes.
+    pub fn relative_room(self, size: ScenarioSize, whole_share: f64) -> f64 {
+        let capacity = self.relative_capacity(size);
+        capacity.min(1.0 / (whole_share + (1.0 - whole_share) / capacity))
     }
 }
 
@@ -375,7 +382,9 @@ impl Advice {
             // best result of all sizes from the current one to `size`, and a smaller cache gets the worst.
             let is_between =
                 |other: &ScenarioSize| (capacity(*other) - 1.0) * (capacity(size) - capacity(*other)) > 0.0;
-            let nearer = sizes.clone().filter(is_between).chain([size]).map(change);
+            // For a whole database, more nodes do not bring what more memory does.
+            let is_comparable = |other: &ScenarioSize| other.memory_factor() <= size.memory_factor().max(1.0);
+            let nearer = sizes.clone().filter(is_between).filter(is_comparable).chain([size]).map(change);
             let change = match capacity(size).total_cmp(&1.0) {
                 std::cmp::Ordering::Less => nearer.fold(0.0, f64::max),
                 std::cmp::Ordering::Greater if !has_spare_room => nearer.fold(0.0, f64::min),

@@ -1,5 +1,7 @@
 //! Turns a prediction into sentences of advice for operators.
 
+use rondache_vocabulary::shield::rules::Options;
+
 use super::{Advice, AdvisedCommand, KeyFamilyStats, Recommendation, ReportContext, Scenario, ScenarioSize, Severity};
 
 /// A change is worth its cost if it raises the hit ratio by at least this much.
@@ -63,7 +65,7 @@ pub(super) fn all_recommendations(advice: &Advice, bytes: u64, reader: &ReportCo
     let mut stampeded: Vec<&KeyFamilyStats> =
         advice.families.iter().filter(|it| it.stampedes > 0 && !it.is_shielded).collect();
     stampeded.sort_by_key(|family| std::cmp::Reverse(family.stampedes));
-    all.extend(stampeded.into_iter().filter_map(stampede_advice).take(STAMPEDE_ADVICE_COUNT_MAX));
+    all.extend(stampeded.into_iter().filter_map(|it| stampede_advice(it, reader)).take(STAMPEDE_ADVICE_COUNT_MAX));
     if advice.lacking.is_none() {
         let large =
             advice.families.iter().filter(|family| family.bytes as f64 > NOTABLE_FAMILY_SHARE_MIN * bytes as f64);
@@ -103,8 +105,9 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'
             join,
         ));
     } else if let Some(other) = gaining(ScenarioSize::TwoMore) {
-        let why = if advice.nodes <= advice.replicas { " The first of them would only hold replicas." } else { "" };
-        all.push(recommendation(Severity::Warn, format!("Two more nodes {}.{why}{hint}", effect(other)), join));
+        let why = if advice.nodes <= advice.replicas { ", which would only hold replicas" } else { "" };
+        let text = format!("Two more nodes {}. The command starts the first{why}.{hint}", effect(other));
+        all.push(recommendation(Severity::Warn, text, join));
     }
     if let Some(other) = gaining(ScenarioSize::Double) {
         let place = if advice.nodes > 1 { " on each node" } else { "" };
@@ -187,8 +190,8 @@ pub fn suggests_other_than_cached_values(name: &[u8]) -> bool {
     WORDS.iter().any(|word| name.contains(word))
 }
 
-/// Suggests a shield rule for a key family with stampedes.
-fn stampede_advice(family: &KeyFamilyStats) -> Option<Recommendation> {
+/// Suggests a shield rule for a key family with stampedes. It keeps the jitter and the other options that the keys have.
+fn stampede_advice(family: &KeyFamilyStats, reader: &ReportContext<'_>) -> Option<Recommendation> {
     let prefix = family.name.strip_suffix('*')?;
     if !prefix.contains(char::is_alphabetic) || suggests_other_than_cached_values(prefix.as_bytes()) {
         return None;
@@ -200,7 +203,10 @@ fn stampede_advice(family: &KeyFamilyStats) -> Option<Recommendation> {
         family_display_name(family)
     );
     let level = if family.stampedes < STAMPEDE_WARNING_THRESHOLD { Severity::Ok } else { Severity::Warn };
-    Some(recommendation(level, text, Some(AdvisedCommand::call("SHIELD SET", prefix, ""))))
+    let present = reader.rules.applying_rule(0, prefix.as_bytes()).map(|rule| rule.options).unwrap_or_default();
+    let jitter_percent = (reader.jitter_percent)(prefix).unwrap_or(reader.ttl_jitter_percent);
+    let options = (reader.show_options)(&Options { lease_ms: None, jitter_percent, ..present });
+    Some(recommendation(level, text, Some(AdvisedCommand::call("SHIELD SET", prefix, &options))))
 }
 
 fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Recommendation> {

@@ -35,7 +35,10 @@ use parking_lot::Mutex;
 use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
 use rondache_config::{cluster::loopback_if_unspecified, settings::Settings};
 use rondache_protocol::bus::identity::{Identity, NodeId};
-use rondache_status::{ClusterStatus, KeysByDatabase};
+use rondache_status::{
+    ClusterStatus, KeysByDatabase,
+    problems::{Problem, problem},
+};
 
 use self::{
     bus::forwarding::SharedDialler,
@@ -114,8 +117,9 @@ impl Cluster {
         let name = settings.cluster.name.clone();
         let mut status = ClusterStatus::standalone(&self.identity, settings.node_name(), own_addrs(settings), name);
         (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
+        status.write_acks = settings.cluster.write_acks;
         status.problems = self.problems.list();
-        let growth = || self.problems.obstacles.growth(settings.cluster.whole_databases, !self.routing.is_clustered());
+        let growth = || self.problems.obstacles.growth(settings, !self.routing.is_clustered());
         status.growth = self.routing.is_alone().then(growth);
         for me in &mut status.members {
             (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
@@ -130,6 +134,15 @@ impl Cluster {
     pub fn may_write(&self) -> bool {
         !self.routing.refuses_writes()
     }
+}
+
+/// The problem of a node that refuses other nodes at its address, because it has no cluster secret.
+#[must_use]
+pub fn missing_secret(settings: &Settings) -> Option<Problem> {
+    let refusal = settings.check_peer_allowed(own_addrs(settings).client.ip()).err()?;
+    let remedy = "restart this node with the output of 'rondache secret' in RONDACHE_CLUSTER_SECRET; its keys stay if it \
+                  runs with --dir";
+    Some(problem(refusal.to_string(), remedy))
 }
 
 /// The addresses of a node with these settings: the first address of each kind, as it is advertised. Without a cluster

@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_config::parameters::show_databases;
+use rondache_config::{parameters::show_databases, settings::Settings};
 use rondache_protocol::slot::WholeDatabases;
 use rondache_status::problems::{AdvisedCommand, Growth, Problem, problem};
 use rondache_system::clock;
@@ -178,16 +178,14 @@ impl Obstacles {
                 "a second node must wait, because a cluster would refuse commands that an application sends to database {}",
                 group.db
             ),
-            remedy: format!(
-                "the answer of {me} to \"Can I add a node?\" names them, and what to do: see 'rondache doctor' or the console"
-            ),
+            remedy: format!("'rondache doctor --node {me}' names them, and what to do"),
             command: None,
         })
     }
 
-    /// Answers whether a second node may join. `whole` is the setting `whole-databases`, and `may_change` says whether
-    /// a restart can change it.
-    pub(super) fn growth(&self, whole: WholeDatabases, may_change: bool) -> Growth {
+    /// Answers whether a second node may join. `may_change` says whether a restart can change `whole-databases`.
+    pub(super) fn growth(&self, settings: &Settings, may_change: bool) -> Growth {
+        let (whole, missing_secret) = (settings.cluster.whole_databases, crate::missing_secret(settings));
         let groups = self.groups.lock();
         let helped = groups.iter().filter(|group| group.cause.is_none());
         let wanted =
@@ -223,6 +221,7 @@ impl Obstacles {
         };
         let answer = match groups.iter().any(ObstacleGroup::is_of_application) {
             true => "Not yet.",
+            false if missing_secret.is_some() => "Yes, once this node has a secret:",
             false if groups.is_empty() => "Yes: a cluster would accept all commands that this node has seen.",
             false => "Yes, but note:",
         };
@@ -230,7 +229,7 @@ impl Obstacles {
             command: Some(AdvisedCommand::Admit),
             ..problem("until then a second node waits".to_owned(), "if those commands may fail, let it in")
         });
-        let obstacles = groups.iter().map(describe).chain(admission).collect();
+        let obstacles = groups.iter().map(describe).chain(admission).chain(missing_secret).collect();
         Growth { answer: format!("Can I add a node? {answer}"), obstacles }
     }
 }

@@ -65,6 +65,9 @@ pub struct ClusterStatus {
     pub plan_version: u64,
     /// The setting `replicas`.
     pub replicas: usize,
+    /// The setting `write-acks`.
+    #[serde(default)]
+    pub write_acks: usize,
     /// The members. Dead ones are included until they are forgotten.
     pub members: Vec<MemberStatus>,
     /// Which members own and replicate the slots: consecutive slots with the same members form a range. The ranges are
@@ -327,6 +330,7 @@ impl ClusterStatus {
             view_version: 0,
             plan_version: 0,
             replicas: 0,
+            write_acks: 0,
             members: vec![myself],
             ranges: vec![SlotRange { first: 0, last: SLOTS - 1, owner: Some(0), replicas: Vec::new() }],
             rebalancing: Rebalancing::default(),

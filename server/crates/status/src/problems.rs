@@ -95,6 +95,16 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
         let what = format!("too few members have a weight for replicas {}", status.replicas);
         problems.push(problem(what, "add a node, or lower replicas"));
     }
+    let replicas_max = known().filter(|member| !member.state.is_gone() && member.weight > 0).count().saturating_sub(1);
+    if status.write_acks > replicas_max {
+        problems.push(Problem {
+            what: format!("too few live members for write-acks {}, so writes are refused", status.write_acks),
+            remedy: "start more nodes; only if a death may lose acknowledged writes, lower write-acks".to_owned(),
+            command: status
+                .has_majority
+                .then(|| AdvisedCommand::call("CONFIG SET write-acks", &replicas_max.to_string(), "")),
+        });
+    }
     for member @ MemberStatus { state, lag_ms, .. } in known() {
         let name = status.unique_name(member);
         if *state == MemberState::Dead {

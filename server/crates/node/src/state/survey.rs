@@ -301,14 +301,17 @@ impl Node {
             hint += " Start it on a machine of its own.";
             format!("{}:{}", if seed.is_ipv4() { "0.0.0.0" } else { "[::]" }, seed.port())
         };
-        if !settings.cluster.secret.is_empty() {
+        if let Some(problem) = rondache_peers::missing_secret(&settings) {
+            hint += &format!(" First {}. The new node needs the same secret.", problem.remedy);
+        } else if !settings.cluster.secret.is_empty() {
             hint += " It needs the cluster's secret in RONDACHE_CLUSTER_SECRET.";
         }
         if !settings.tls.listen.is_empty() {
             hint += " Add your flags for TLS.";
         }
+        let kind = if settings.has_plain_port { "--listen" } else { "--port 0 --tls-listen" };
         let flags =
-            format!("--listen {listen} --join {seed} --maxmemory {}mb", settings.maxmemory_bytes.div_ceil(1 << 20));
+            format!("{kind} {listen} --join {seed} --maxmemory {}mb", settings.maxmemory_bytes.div_ceil(1 << 20));
         let mut flags = Vec::from_iter(flags.split(' ').map(str::to_owned));
         if settings.cluster.name != Settings::default().cluster.name {
             flags.extend(["--cluster-name".to_owned(), settings.cluster.name.clone()]);

@@ -113,9 +113,10 @@ impl ConsoleStatsCollector {
             node.reset_advice_stats();
         }
         let empty_bytes = node.startup_bytes();
+        let whole_share = if limit_bytes > 0 { node.store.share_of_whole_databases() } else { 0.0 };
         let rooms = ScenarioSize::ALL.map(|size| {
             node.memory.relative_capacity_if_scaled_by(size.memory_factor(), empty_bytes)
-                * shape.relative_capacity(size)
+                * shape.relative_room(size, whole_share)
         });
         let policy = sampler_policy_for(settings.maxmemory_policy);
         node.store.sampler().tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });

@@ -212,6 +212,12 @@ impl Miniatures {
         self.stored_len
     }
 
+    /// The share of the stored bytes that is in the chosen databases.
+    pub(super) fn stored_share(&self, is_chosen: impl Fn(usize) -> bool) -> f64 {
+        let chosen = self.records.iter().filter(|record| record.is_stored && is_chosen(record.id.db()));
+        chosen.map(|record| u64::from(record.bytes)).sum::<u64>() as f64 / self.stored_bytes.max(1) as f64
+    }
+
     pub(super) fn stored_keys(&self) -> impl Iterator<Item = SampledKey> {
         (0..self.records.len()).filter_map(|at| self.stored_key(at))
     }

@@ -375,6 +375,12 @@ impl Store {
         &self.shards[key.shard()].latest_miss
     }
 
+    /// Estimates the share of the owned keys' bytes that is in whole databases, from 0 to 1.
+    #[must_use]
+    pub fn share_of_whole_databases(&self) -> f64 {
+        self.sampler.state.lock().miniatures.stored_share(|db| self.database(db).whole_slot().is_some())
+    }
+
     /// Corrects the sample by scanning the keys that the node owns. The sample misses changes when its lock is busy,
     /// and when slots move. Gives up if a long command holds a shard. The caller must not hold any shard.
     pub fn reconcile_sample_with_keys(&self, now_ms: u64) {

@@ -207,7 +207,8 @@ fn forget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 )));
             }
             (true, false) => {
-                return Err(CommandError::err(format_args!("'{name}' is alive; use 'rondache leave' for it")));
+                let node = live[0].named(live[0].addrs.client);
+                return Err(CommandError::err(format_args!("'{name}' is alive; use 'rondache leave --node {node}'")));
             }
             (false, _) => {
                 ids.extend(dead.iter().filter_map(|member| u128::from_str_radix(member.id.get(..32)?, 16).ok()))
