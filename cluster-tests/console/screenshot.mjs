@@ -64,7 +64,7 @@ await saveForecast(browser);
 const cluster = new Cluster({ options: ["--cluster-name", "shop"] });
 for (const [at, zone] of ["a", "b", "c"].entries()) await cluster.add(`cache-${at + 1}`, "--zone", `zone-${zone}`, "--maxmemory", "64mb");
 await cluster.settle();
-await cluster.client().call("SHIELD", "SET", "page:");
+await cluster.client().call("SHIELD", "SET", "page:", "WAIT", "500ms");
 
 let isDone = false;
 const visitors = Array.from({ length: CONNECTIONS }, async (_, at) => {
