@@ -52,8 +52,8 @@ const EXPECTED_FLAGS: [(&str, &str); 4] = [
     ("--insecure", "--cacert also takes a self-signed certificate, and --sni the name in it"),
     ("--ttl-jitter-min-size", "--ttl-jitter-keys names the keys that get jitter at any size"),
 ];
-/// The flags that choose the nodes of `rondache call`.
-const NODE_FLAGS: [&str; 7] = ["-h", "-p", "-s", "--host", "--port", "--node", "--all"];
+/// The flags that choose where a command runs: those of `rondache call`, and those of redis-cli.
+const NODE_FLAGS: [&str; 9] = ["-h", "-p", "-s", "-n", "-u", "--host", "--port", "--node", "--all"];
 
 /// Options of the demo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,7 +234,8 @@ fn with_tip_for_flag(error: clap::Error) -> clap::Error {
 fn parse_call_words(matches: &ArgMatches, args: &[OsString]) -> Result<Vec<String>, clap::Error> {
     let words: Vec<String> = matches.get_many("words").into_iter().flatten().cloned().collect();
     let is_escaped = args.iter().nth_back(words.len()).is_some_and(|arg| arg == "--");
-    let is_flag = |word: &&String| NODE_FLAGS.contains(&word.split('=').next().unwrap_or_default());
+    let begins_value = |letter: char| letter != '-' && !letter.is_alphabetic();
+    let is_flag = |word: &&String| NODE_FLAGS.contains(&word.split(begins_value).next().unwrap_or_default());
     match words.iter().find(is_flag).filter(|_| !is_escaped) {
         Some(flag) => {
             let message = format!("write '{flag}' before '{}'; to send it as an argument, write '--' there", words[0]);
@@ -521,6 +522,8 @@ mod tests {
             (&["status", "-u", "redis://a"], "--node"),
             (&["call", "-n", "8", "DBSIZE"], "use redis-cli"),
             (&["call", "DEL", "a", "-p", "7"], "write '-p' before 'DEL'"),
+            (&["call", "DEL", "a", "-p7"], "write '-p7'"),
+            (&["call", "DEL", "a", "-n", "8"], "write '-n'"),
             (&["-h", "a", "status"], "comes first"),
         ] {
             assert!(parsed(args).is_err_and(|error| error.to_string().contains(text)), "{args:?}");
