@@ -58,6 +58,26 @@ pub enum BenchError {
         /// The cause.
         reason: String,
     },
+    /// A server exceeded the limit of its memory cgroup.
+    #[error("server {name}: the kernel has killed it for lack of memory")]
+    OomKill {
+        /// The server's display name.
+        name: String,
+    },
+    /// Reads returned values that do not belong to their keys.
+    #[error("{count} wrong values, the first for {first_key}")]
+    WrongValues {
+        /// The number of such reads.
+        count: u64,
+        /// The key of the first.
+        first_key: String,
+    },
+    /// Figures have grown during a soak.
+    #[error("drift in {}", figures.join(", "))]
+    Drift {
+        /// Their names.
+        figures: Vec<String>,
+    },
     /// Some measurements failed; the others have been reported.
     #[error("{failed} of the cells could not be measured; see above")]
     Incomplete {

@@ -6,10 +6,12 @@
 //! Mix of operations ────────────────────┘
 //! ```
 
+pub mod database;
 pub mod distribution;
 pub mod engine;
 pub mod generator;
 pub mod keys;
+pub mod open_loop;
 pub mod operation;
 pub mod outcome;
 pub mod prepare;

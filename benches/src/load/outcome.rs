@@ -70,6 +70,20 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Adds the figures of a later run.
+    pub fn add(&mut self, later: &Self) {
+        self.requests += later.requests;
+        self.elapsed += later.elapsed;
+        self.latencies.0 += &later.latencies.0;
+        self.nulls += later.nulls;
+        self.bytes_out += later.bytes_out;
+        self.bytes_in += later.bytes_in;
+
+        for (word, count) in &later.errors {
+            *self.errors.entry(word.clone()).or_default() += count;
+        }
+    }
+
     /// Replies per second.
     pub fn throughput(&self) -> f64 {
         self.requests as f64 / self.elapsed.as_secs_f64().max(1e-9)

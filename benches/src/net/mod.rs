@@ -2,7 +2,10 @@
 
 pub mod client;
 pub mod encode;
+pub(crate) mod poller;
+pub mod relay;
 pub mod skipper;
+pub(crate) mod stream;
 
 pub use client::Client;
 pub use rondache_protocol::resp::value::Value;
