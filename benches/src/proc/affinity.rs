@@ -30,7 +30,7 @@ pub fn pin_current_thread(cores: &[usize]) -> Result<()> {
 }
 
 /// Where servers and the generator run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CorePlacement {
     /// Cores of every server.
     pub server: Vec<usize>,

@@ -2,7 +2,7 @@
 //!
 //! Every started server is registered here. Dropping a server ends it; SIGINT and SIGTERM end all of them.
 
-use std::process::Child;
+use std::process::{Child, ExitStatus};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -24,6 +24,16 @@ pub fn register(child: Child) -> u32 {
 /// Whether the registered child still runs.
 pub fn is_running(pid: u32) -> bool {
     children().iter_mut().find(|child| child.id() == pid).is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+}
+
+/// How a registered child has ended. `None` while it runs.
+pub fn exit_status(pid: u32) -> Option<ExitStatus> {
+    children().iter_mut().find(|child| child.id() == pid)?.try_wait().ok()?
+}
+
+/// The process ids of all registered children.
+pub fn pids() -> Vec<u32> {
+    children().iter().map(Child::id).collect()
 }
 
 /// Ends a registered child at once and waits for it. An id that was not registered is ignored.

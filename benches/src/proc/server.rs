@@ -1,9 +1,12 @@
 //! Starts servers on free loopback ports with persistence off.
 
+use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::ops::Range;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::error::{BenchError, Context, Result};
@@ -11,7 +14,9 @@ use crate::net::{Client, Value};
 use crate::proc::affinity::{CorePlacement, pin_current_thread};
 use crate::proc::{guard, usage};
 
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Below the ephemeral range, where an outgoing connection could take the port of a server that restarts.
+const PORTS: Range<u16> = 3000..6000;
 /// Programs that are looked for on PATH.
 const KNOWN_SERVERS: [&str; 4] = ["valkey-server", "redis-server", "keydb-server", "dragonfly"];
 
@@ -39,6 +44,12 @@ pub struct ServerSpec {
     pub dialect: Dialect,
     /// Worker threads, for servers that have such an option.
     pub threads: usize,
+    /// A command that gets the server's command line as its last arguments, and replaces itself with the server.
+    pub launcher: Vec<String>,
+    /// The working directory. By default the system's temporary one, so that no files are left in the user's.
+    pub folder: Option<PathBuf>,
+    /// A file to which the server's output is appended.
+    pub log: Option<PathBuf>,
 }
 
 impl FromStr for ServerSpec {
@@ -63,7 +74,16 @@ impl ServerSpec {
         } else {
             Dialect::Redis
         };
-        Self { name: name.to_owned(), program, arguments, dialect, threads: 1 }
+        Self {
+            name: name.to_owned(),
+            program,
+            arguments,
+            dialect,
+            threads: 1,
+            launcher: Vec::new(),
+            folder: None,
+            log: None,
+        }
     }
 
     /// The RESP servers found on PATH, under their own names.
@@ -215,15 +235,7 @@ impl Server {
 }
 
 fn spawn(spec: &ServerSpec, port: u16) -> Result<u32> {
-    let child = Command::new(&spec.program)
-        .args(spec.full_arguments(port))
-        // Not in the user's directory, so that no server reads or leaves files there.
-        .current_dir(working_directory(&spec.program))
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    match child {
+    match command(spec, port).and_then(|mut command| command.spawn()) {
         Ok(child) => Ok(guard::register(child)),
         Err(error) => Err(BenchError::Server {
             name: spec.name.clone(),
@@ -232,19 +244,37 @@ fn spawn(spec: &ServerSpec, port: u16) -> Result<u32> {
     }
 }
 
-/// The directory to run a server in: the temporary one, or the current one if `program` is a relative path.
-fn working_directory(program: &Path) -> PathBuf {
-    let relative_path = program.is_relative() && program.components().count() > 1;
-    if relative_path { PathBuf::from(".") } else { std::env::temp_dir() }
+fn command(spec: &ServerSpec, port: u16) -> std::io::Result<Command> {
+    let is_on_path = spec.program.components().count() == 1;
+    let program = if is_on_path { spec.program.clone() } else { std::path::absolute(&spec.program)? };
+    let words: Vec<PathBuf> = spec.launcher.iter().map(PathBuf::from).chain([program]).collect();
+
+    let output = || match &spec.log {
+        Some(log) => File::options().create(true).append(true).open(log).map(Stdio::from),
+        None => Ok(Stdio::null()),
+    };
+
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]).args(spec.full_arguments(port));
+    command.current_dir(spec.folder.clone().unwrap_or_else(std::env::temp_dir));
+    command.stdin(Stdio::null()).stdout(output()?).stderr(output()?);
+    Ok(command)
 }
 
 /// A loopback address that is free now.
 ///
 /// # Errors
-/// The system's error.
+/// No port is free.
 pub fn free_address() -> Result<SocketAddr> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context(|| "looking for a free port".into())?;
-    listener.local_addr().context(|| "looking for a free port".into())
+    static TRIED: AtomicUsize = AtomicUsize::new(0);
+
+    // Concurrent runs begin at different ports.
+    let first = std::process::id() as usize * 97;
+    let offsets = PORTS.map(|_| (first + TRIED.fetch_add(1, Relaxed)) % PORTS.len());
+    let mut addrs = offsets.map(|offset| SocketAddr::from((Ipv4Addr::LOCALHOST, PORTS.start + offset as u16)));
+
+    let free = addrs.find(|addr| TcpListener::bind(addr).is_ok());
+    free.ok_or(std::io::ErrorKind::AddrInUse.into()).context(|| "looking for a free port".into())
 }
 
 #[cfg(test)]

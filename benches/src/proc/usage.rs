@@ -15,9 +15,26 @@ const TICK_NS: u64 = 10_000_000;
 /// # Errors
 /// [`BenchError::Io`] when the process does not exist.
 pub fn cpu_ns(pid: u32) -> Result<u64> {
-    if let Some(total) = scheduler_cpu_ns(pid) {
-        return Ok(total);
-    }
+    scheduler_cpu_ns(pid).map_or_else(|| lifetime_cpu_ns(pid), Ok)
+}
+
+/// CPU time of the process's threads with this name, in nanoseconds.
+///
+/// # Errors
+/// As [`cpu_ns`].
+pub fn named_threads_cpu_ns(pid: u32, name: &str) -> Result<u64> {
+    let path = format!("/proc/{pid}/task");
+    let tasks = fs::read_dir(&path).context(|| format!("reading {path}"))?.flatten().map(|task| task.path());
+    let named = tasks.filter(|task| fs::read_to_string(task.join("comm")).is_ok_and(|comm| comm.trim_end() == name));
+
+    Ok(named.filter_map(|task| thread_cpu_ns(&task)).sum())
+}
+
+/// As [`cpu_ns`], but always with the threads that have ended, and in steps of 10 ms.
+///
+/// # Errors
+/// As [`cpu_ns`].
+pub fn lifetime_cpu_ns(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/stat");
     let stat = fs::read_to_string(&path).context(|| format!("reading {path}"))?;
     parse_stat_ticks(&stat)
