@@ -20,14 +20,8 @@ enum Subcommands {
     Run(commands::run::RunArgs),
     /// Give several servers the same load in turns and print ratios
     Compare(commands::compare::CompareArgs),
-    /// Compare two nodes that forward or replicate with twemproxy and Valkey, or with Valkey and its replica
-    Pairs(commands::pairs::PairsArgs),
     /// Compare eviction policies on traces at equal memory
     Hitratio(commands::hitratio::HitRatioArgs),
-    /// Processor time of a request in clusters of several sizes, beside Valkey Cluster
-    Scale(commands::scale::ScaleArgs),
-    /// Simulate a fleet whose keys expire together, and plot the load on its origin
-    Avalanche(commands::avalanche::AvalancheArgs),
     /// Show what PostgreSQL sees behind the shield and behind other servers, with unmodified clients
     Shield(commands::shield::ShieldArgs),
     /// Measure the Rust client on a cluster of three nodes, also against redis-rs
@@ -47,10 +41,7 @@ impl Cli {
         let result = match &self.command {
             Subcommands::Run(args) => commands::run::run(args),
             Subcommands::Compare(args) => commands::compare::run(args),
-            Subcommands::Pairs(args) => commands::pairs::run(args),
             Subcommands::Hitratio(args) => commands::hitratio::run(args),
-            Subcommands::Scale(args) => commands::scale::run(args),
-            Subcommands::Avalanche(args) => commands::avalanche::run(args),
             Subcommands::Shield(args) => commands::shield::run(args),
             Subcommands::Client(args) => commands::client::run(args),
             Subcommands::ClientWorker(args) => commands::client::worker::run(args),

@@ -6,7 +6,6 @@
 //! net/        RESP over sockets
 //! proc/       server processes: start, pin, measure, end
 //! trace/      access traces, decoded
-//! sim/        offline cache policies
 //! output/     tables, plots, progress
 //! stats/      medians
 //! ```
@@ -19,7 +18,6 @@ pub mod load;
 pub mod net;
 pub mod output;
 pub mod proc;
-pub mod sim;
 pub mod stats;
 pub mod trace;
 

@@ -13,7 +13,6 @@ use crate::error::{BenchError, Result};
 use crate::output::{self, Cell, Format, Table, print_note, progress};
 use crate::proc::server::Dialect;
 use crate::proc::{Server, ServerSpec};
-use crate::sim::PolicyKind;
 use crate::trace::{self, Trace};
 
 use super::lookaside::{LookAsideReplay, ReplayResult, hash_to_index};
@@ -125,8 +124,6 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
             "hit %",
             "entries",
             "% of keys",
-            "offline S3-FIFO %",
-            "difference",
             "peak RSS MiB",
             "RSS limit MiB",
             "RSS",
@@ -212,7 +209,6 @@ fn result_row(
     let policy = after.map_or("default", String::as_str);
     let hit_percent = 100.0 * replayed.hit_ratio();
     let entries = replayed.entries_mean.round() as usize;
-    let offline_percent = 100.0 * PolicyKind::S3Fifo.hit_ratio(entries, &trace.accesses);
     let limit_bytes = rss_limit_bytes(maxmemory_bytes);
     vec![
         trace.name.as_str().into(),
@@ -224,8 +220,6 @@ fn result_row(
         Cell::Number(hit_percent, 2),
         (entries as u64).into(),
         Cell::Number(100.0 * replayed.entries_mean / trace.distinct_keys.max(1) as f64, 1),
-        Cell::Number(offline_percent, 2),
-        Cell::Number(hit_percent - offline_percent, 2),
         Cell::mib(replayed.peak_rss_bytes),
         Cell::mib(limit_bytes),
         if replayed.peak_rss_bytes <= limit_bytes { "ok" } else { "OVER" }.into(),

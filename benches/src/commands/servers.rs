@@ -29,10 +29,10 @@ pub struct ServerArgs {
     /// Leave out the servers found on PATH
     #[arg(long)]
     no_path: bool,
-    /// Cores of the servers (default: the first allowed)
+    /// Cores of the servers (default: the first allowed; for `cache-aside`, all)
     #[arg(long, value_delimiter = ',', value_name = "CORES")]
     pub server_cores: Option<Vec<usize>>,
-    /// Cores of the generator (default: the second allowed)
+    /// Cores of the generator (default: the second allowed; for `cache-aside`, all)
     #[arg(long, value_delimiter = ',', value_name = "CORES")]
     generator_cores: Option<Vec<usize>>,
 }
@@ -71,6 +71,14 @@ impl ServerArgs {
             return Err(BenchError::Usage("there is no server to measure".to_owned()));
         }
         Ok(servers)
+    }
+
+    /// The cores that the options name. Without the options, nothing is pinned.
+    pub fn chosen_cores(&self) -> CorePlacement {
+        CorePlacement {
+            server: self.server_cores.clone().unwrap_or_default(),
+            generator: self.generator_cores.clone().unwrap_or_default(),
+        }
     }
 
     /// Where servers and generator run.

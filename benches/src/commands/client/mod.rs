@@ -1,42 +1,19 @@
-//! `rondache-bench client`: what the Rust client costs, and what its callers notice, on a cluster of three real nodes.
-//!
-//! | case | what is measured |
-//! |---|---|
-//! | `throughput` | GET and the hit of a table, from many tasks: requests a second and CPU per request, against redis-rs |
-//! | `local` | hits of local memory, and the delay until it shows a write that another client made |
-//! | `kill` | errors and the slowest call of idempotent commands while a node is killed |
+//! `rondache-bench client`: the throughput and CPU time of the Rust client beside redis-rs, on three real nodes.
 
-mod cluster;
-mod death;
 mod drivers;
-mod local;
 mod throughput;
 pub mod worker;
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
 use crate::error::{BenchError, Result};
-use crate::output::{self, Format, Table};
-
-/// A measured operation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Case {
-    /// CPU and throughput against other clients
-    Throughput,
-    /// Hits and staleness of local memory
-    Local,
-    /// Calls while a node is killed
-    Kill,
-}
+use crate::output::{self, Format};
 
 /// Arguments of `client`.
 #[derive(Debug, Clone, Args)]
 pub struct ClientArgs {
-    /// Operations to measure; all by default
-    #[arg(value_enum)]
-    cases: Vec<Case>,
     /// This project's server
     #[arg(long, default_value = "target/dist/rondache")]
     rondache: PathBuf,
@@ -68,21 +45,10 @@ pub struct ClientArgs {
 /// # Errors
 /// A cluster that does not come together, or a client that fails.
 pub fn run(args: &ClientArgs) -> Result<()> {
-    let all = [Case::Throughput, Case::Local, Case::Kill];
-    let cases = if args.cases.is_empty() { &all[..] } else { &args.cases };
-    let mut tables: Vec<Table> = Vec::new();
-    for case in cases {
-        // Each case has a cluster of its own, so that no data of another case is left in it.
-        tables.push(match case {
-            Case::Throughput => throughput::measure(args)?,
-            Case::Local => local::measure(args)?,
-            Case::Kill => death::measure(args)?,
-        });
-    }
-    output::print(&tables, args.output)
+    output::print(&[throughput::measure(args)?], args.output)
 }
 
-/// Runs a case's asynchronous part.
+/// Runs `work` on a new runtime.
 fn block_on<T>(threads: usize, work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),

@@ -4,12 +4,14 @@ use std::process::Command;
 
 use clap::ValueEnum;
 
-use super::cluster::Cluster;
 use super::drivers::Contender;
 use super::worker::ClientRoundResult;
 use super::{ClientArgs, client_error};
+use crate::commands::servers::RONDACHE_NAME;
 use crate::error::{Context, Result};
 use crate::output::{Cell, Table, print_note};
+use crate::proc::ServerSpec;
+use crate::proc::deployment::{Conditions, Deployment, Topology};
 use crate::stats::median;
 
 /// One client's measurements, with one entry per round.
@@ -23,7 +25,9 @@ struct Samples {
 }
 
 pub(super) fn measure(args: &ClientArgs) -> Result<Table> {
-    let cluster = Cluster::start(&args.rondache)?;
+    let spec = ServerSpec::new(RONDACHE_NAME, args.rondache.clone(), Vec::new());
+    let cluster = Deployment::start(&spec, &Topology::Cluster(3), &Conditions::default())?;
+
     let contenders = Contender::value_variants();
     let mut samples: Vec<Samples> = contenders.iter().map(|_| Samples::default()).collect();
     for round in 0..args.rounds {
@@ -49,7 +53,7 @@ impl Samples {
 }
 
 /// Measures one client for one round, in a child process.
-fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender) -> Result<ClientRoundResult> {
+fn run_worker_process(args: &ClientArgs, cluster: &Deployment, contender: Contender) -> Result<ClientRoundResult> {
     let program = std::env::current_exe().context(|| "finding this program".into())?;
     let figures = [
         ("--tasks", args.tasks.to_string()),
@@ -57,7 +61,7 @@ fn run_worker_process(args: &ClientArgs, cluster: &Cluster, contender: Contender
         ("--requests", args.requests.to_string()),
         ("--keys", args.keys.to_string()),
         ("--value-size", args.value_size.to_string()),
-        ("--nodes", cluster.seeds().join(",")),
+        ("--nodes", Vec::from_iter(cluster.entries().iter().map(ToString::to_string)).join(",")),
         ("--contender", contender.name().to_owned()),
     ];
     let mut command = Command::new(program);
