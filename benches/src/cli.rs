@@ -16,6 +16,8 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Subcommands {
+    /// Measure full caches under a cache-aside load at a fixed rate, and check every value
+    CacheAside(Box<commands::cache_aside::CacheAsideArgs>),
     /// Load one server and print throughput and latencies
     Run(commands::run::RunArgs),
     /// Give several servers the same load in turns and print ratios
@@ -39,6 +41,7 @@ impl Cli {
     pub fn execute(&self) -> Result<()> {
         guard::install_signal_handler();
         let result = match &self.command {
+            Subcommands::CacheAside(args) => commands::cache_aside::run(args),
             Subcommands::Run(args) => commands::run::run(args),
             Subcommands::Compare(args) => commands::compare::run(args),
             Subcommands::Hitratio(args) => commands::hitratio::run(args),

@@ -22,3 +22,8 @@ pub mod stats;
 pub mod trace;
 
 pub use error::{BenchError, Result};
+
+/// Waits for a thread's result, and passes its panic on.
+fn join<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {
+    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

@@ -1,5 +1,6 @@
 //! One file (or folder) for every subcommand.
 
+pub mod cache_aside;
 pub mod client;
 pub mod compare;
 pub mod hitratio;
