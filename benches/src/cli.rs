@@ -18,6 +18,8 @@ pub struct Cli {
 enum Subcommands {
     /// Measure full caches under a cache-aside load at a fixed rate, and check every value
     CacheAside(Box<commands::cache_aside::CacheAsideArgs>),
+    /// Load three full nodes in cgroups for an hour, through a snapshot, a join and a rolling restart. Needs root
+    Soak(commands::soak::SoakArgs),
     /// Load one server and print throughput and latencies
     Run(commands::run::RunArgs),
     /// Give several servers the same load in turns and print ratios
@@ -42,6 +44,7 @@ impl Cli {
         guard::install_signal_handler();
         let result = match &self.command {
             Subcommands::CacheAside(args) => commands::cache_aside::run(args),
+            Subcommands::Soak(args) => commands::soak::run(args),
             Subcommands::Run(args) => commands::run::run(args),
             Subcommands::Compare(args) => commands::compare::run(args),
             Subcommands::Hitratio(args) => commands::hitratio::run(args),

@@ -8,3 +8,4 @@ pub mod lookaside;
 pub mod run;
 pub mod servers;
 pub mod shield;
+pub mod soak;
