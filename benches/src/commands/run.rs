@@ -71,9 +71,6 @@ pub struct RunArgs {
     /// End after this many seconds
     #[arg(long, value_name = "SECONDS", value_parser = parse_seconds)]
     duration: Option<Duration>,
-    /// Requests per second on a fixed schedule (an open loop); latency then counts from the scheduled time
-    #[arg(long)]
-    rate: Option<f64>,
     #[command(flatten)]
     data: DataArgs,
     /// Which keys are used: uniform, zipf, zipf:THETA or sequential
@@ -131,15 +128,12 @@ pub fn run(args: &RunArgs) -> Result<()> {
         (None, Some(duration)) => StopCondition::After(duration),
         (None, None) => StopCondition::Requests(1_000_000),
     };
-    if args.rate.is_some_and(|rate| rate.is_nan() || rate <= 0.0) {
-        return Err(BenchError::Usage("--rate must be above 0".to_owned()));
-    }
     let plan = LoadPlan {
         addr: resolve(&args.host, args.port)?,
         connections: args.connections,
         pipeline: args.pipeline,
         stop,
-        rate: args.rate,
+
         resp3: args.resp3,
     };
     let mut generator = Generator::new(&config)?;
@@ -151,10 +145,9 @@ pub fn run(args: &RunArgs) -> Result<()> {
     if mix.operations().any(|operation| matches!(operation, Operation::Lrange(_))) {
         prepare::reset_collections(&mut Client::connect(plan.addr)?, &mix, &config)?;
     }
-    let total = match (stop, args.rate) {
-        (StopCondition::Requests(requests), _) => Some(requests),
-        (StopCondition::After(duration), Some(rate)) => Some((duration.as_secs_f64() * rate) as u64),
-        (StopCondition::After(_), None) => None,
+    let total = match stop {
+        StopCondition::Requests(requests) => Some(requests),
+        StopCondition::After(_) => None,
     };
     let bar = progress::bar("load", total);
     let outcome = Engine::run(&plan, &mut generator, |done| bar.set_position(done))?;

@@ -1,11 +1,8 @@
-//! The loop that drives all connections from one thread.
+//! The closed loop, which drives all connections from one thread.
 //!
-//! One thread and one epoll set, so that a single core can saturate a server. A closed loop sends a batch of `pipeline`
-//! requests on a connection once all replies to the previous batch have arrived. An open loop sends each request at its
-//! scheduled time, whatever the server does, and measures the latency from that time, so that a stalled server cannot
-//! hide its stall.
+//! One thread and one epoll set, so that a single core can saturate a server. It sends a batch of `pipeline`
+//! requests on a connection once all replies to the previous batch have arrived.
 
-use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,12 +25,9 @@ const DISCARD_BYTES_MAX: usize = 8 << 20;
 /// The fewest remaining bytes of a string that are discarded with `MSG_TRUNC`. Fewer bytes are read normally, because
 /// discarding costs a system call of its own.
 const DISCARD_BYTES_MIN: usize = 4 << 10;
-/// The most unanswered requests per connection at a fixed rate. Further ones wait, which adds to their latency.
-const OPEN_LOOP_OUTSTANDING_MAX: u64 = 1024;
 /// A server that sends nothing for this long counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Busy-poll for this long before a request's scheduled time, because epoll's timer is too coarse.
-const SPIN_WAIT_THRESHOLD: Duration = Duration::from_millis(2);
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 const PROGRESS_EVERY_NS: u64 = 100_000_000;
 
 /// How a load is run.
@@ -43,12 +37,10 @@ pub struct LoadPlan {
     pub addr: SocketAddr,
     /// Number of connections.
     pub connections: usize,
-    /// Without a `rate`: how many requests a connection sends at once before it waits for their replies.
+    /// How many requests a connection sends at once before it waits for their replies.
     pub pipeline: u64,
     /// When to end.
     pub stop: StopCondition,
-    /// Requests per second, sent without waiting for replies (an open loop). `None`: send as fast as replies arrive.
-    pub rate: Option<f64>,
     /// Send `HELLO 3` first.
     pub resp3: bool,
 }
@@ -63,8 +55,6 @@ pub struct Engine {
     outcome: Outcome,
     start: Instant,
     outstanding: u64,
-    /// At a fixed request rate, the index of the connection that sends next (round robin).
-    turn: usize,
     buffer: Vec<u8>,
     /// The buffer for `recv` with `MSG_TRUNC`, which discards bytes. It is never written, so it takes no resident
     /// memory.
@@ -80,8 +70,8 @@ struct Connection {
     /// Bytes of `out` and `body` that are already written to the socket.
     written: usize,
     skipper: ReplySkipper,
-    /// For each unanswered batch, oldest first: its send time in nanoseconds, and the number of missing replies.
-    due: VecDeque<(u64, u64)>,
+    /// When the unanswered batch was sent, since the start of the run.
+    sent_ns: u64,
     outstanding: u64,
 }
 
@@ -116,11 +106,10 @@ impl Engine {
             plan: plan.clone(),
             poll,
             connections,
-            schedule: Schedule::new(plan.stop, plan.rate),
+            schedule: Schedule::new(plan.stop),
             outcome: Outcome::default(),
             start: Instant::now(),
             outstanding: 0,
-            turn: 0,
             buffer: vec![0; READ_BUFFER_BYTES],
             discarded: vec![0; DISCARD_BYTES_MAX],
         })
@@ -134,21 +123,16 @@ impl Engine {
         let mut events = Events::with_capacity(1024);
         let mut heard_ns = 0;
         let mut progress_ns = PROGRESS_EVERY_NS;
-        if !self.schedule.is_open_loop() {
-            for index in 0..self.connections.len() {
-                self.issue_batch(index, workload)?;
-            }
+
+        for index in 0..self.connections.len() {
+            self.issue_batch(index, workload)?;
         }
+
         loop {
-            if self.schedule.is_open_loop() {
-                self.issue_due_requests(workload)?;
-            }
-            let next_due_ns = self.schedule.next_due_ns();
-            if self.outstanding == 0 && next_due_ns.is_none() {
+            if self.outstanding == 0 {
                 return Ok(());
             }
-            let timeout = self.poll_timeout(next_due_ns);
-            match self.poll.poll(&mut events, Some(timeout)) {
+            match self.poll.poll(&mut events, Some(POLL_TIMEOUT)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 other => other.context(|| "waiting for sockets".into())?,
             }
@@ -158,7 +142,7 @@ impl Engine {
                 if event.is_readable() || event.is_read_closed() || event.is_error() {
                     self.read(index)?;
                     heard_ns = self.now_ns();
-                    if self.connections[index].outstanding == 0 && !self.schedule.is_open_loop() {
+                    if self.connections[index].outstanding == 0 {
                         self.issue_batch(index, workload)?;
                     }
                 }
@@ -181,17 +165,7 @@ impl Engine {
         }
     }
 
-    fn poll_timeout(&self, next_due_ns: Option<u64>) -> Duration {
-        match next_due_ns {
-            None => Duration::from_millis(500),
-            Some(due_ns) => {
-                let wait = Duration::from_nanos(due_ns.saturating_sub(self.now_ns()));
-                wait.saturating_sub(SPIN_WAIT_THRESHOLD).min(Duration::from_millis(500))
-            }
-        }
-    }
-
-    /// Sends the next `pipeline` requests on a connection. Used when the load has no fixed rate.
+    /// Sends the next `pipeline` requests on a connection.
     fn issue_batch(&mut self, index: usize, workload: &mut impl Workload) -> Result<()> {
         let now_ns = self.now_ns();
         let count = self.schedule.take_requests(self.plan.pipeline, now_ns);
@@ -201,37 +175,9 @@ impl Engine {
         let connection = &mut self.connections[index];
         let count: u64 = (0..count).map(|_| connection.append_operation(workload)).sum();
         connection.outstanding += count;
-        connection.due.push_back((now_ns, count));
+        connection.sent_ns = now_ns;
         self.outstanding += count;
         self.flush(index)
-    }
-
-    /// Sends every request whose scheduled time has come. Used when the load has a fixed rate.
-    fn issue_due_requests(&mut self, workload: &mut impl Workload) -> Result<()> {
-        let now_ns = self.now_ns();
-        let mut skipped = 0;
-        while let Some(due_ns) = self.schedule.next_due_ns().filter(|&due_ns| due_ns <= now_ns) {
-            let index = self.turn;
-            self.turn = (self.turn + 1) % self.connections.len();
-            let connection = &mut self.connections[index];
-            if connection.outstanding >= OPEN_LOOP_OUTSTANDING_MAX {
-                skipped += 1;
-                if skipped == self.connections.len() {
-                    break;
-                }
-                continue;
-            }
-            skipped = 0;
-            let count = connection.append_operation(workload);
-            connection.outstanding += count;
-            connection.due.push_back((due_ns, count));
-            self.outstanding += count;
-            self.schedule.advance();
-        }
-        for index in 0..self.connections.len() {
-            self.flush(index)?;
-        }
-        Ok(())
     }
 
     fn flush(&mut self, index: usize) -> Result<()> {
@@ -319,17 +265,8 @@ impl Engine {
         connection.outstanding -= completed;
         self.outstanding -= completed;
         outcome.requests += completed;
-        while completed > 0 {
-            let Some((sent_ns, due)) = connection.due.front_mut() else {
-                break;
-            };
-            let step = completed.min(*due);
-            outcome.latencies.record(now_ns.saturating_sub(*sent_ns), step);
-            *due -= step;
-            completed -= step;
-            if *due == 0 {
-                connection.due.pop_front();
-            }
+        if completed > 0 {
+            outcome.latencies.record(now_ns.saturating_sub(connection.sent_ns), completed);
         }
         Ok(())
     }
@@ -383,7 +320,7 @@ impl Connection {
             body: None,
             written: 0,
             skipper: ReplySkipper::new(),
-            due: VecDeque::new(),
+            sent_ns: 0,
             outstanding: 0,
         })
     }

@@ -4,7 +4,12 @@
 //! Distribution → key number → KeyFormat ┐
 //! ValuePool ────────────────────────────┼→ Generator (a Workload) → Engine → sockets
 //! Mix of operations ────────────────────┘
+//!
+//! Distribution → Item → Database → open_loop::Clients → sockets
 //! ```
+//!
+//! The engine measures what a command costs, and skips the replies. The open loop is an application: it checks each
+//! reply, and writes after a miss.
 
 pub mod database;
 pub mod distribution;

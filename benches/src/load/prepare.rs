@@ -31,7 +31,7 @@ const FILL_IN_FLIGHT_BYTES_MAX: u64 = 256 << 10;
 /// The load fails, or the server returns an error reply: a partly filled server would skew every figure.
 pub fn fill(plan: &LoadPlan, config: &GeneratorConfig, on_progress: impl FnMut(u64)) -> Result<Outcome> {
     let pipeline = (FILL_IN_FLIGHT_BYTES_MAX / config.value_size.max.max(1) as u64).clamp(1, plan.pipeline.max(64));
-    let plan = LoadPlan { pipeline, stop: StopCondition::Requests(config.keys), rate: None, ..plan.clone() };
+    let plan = LoadPlan { pipeline, stop: StopCondition::Requests(config.keys), ..plan.clone() };
     let outcome = Engine::run(&plan, &mut Generator::for_filling(config)?, on_progress)?;
     if outcome.error_count() > 0 {
         return Err(BenchError::Refused { command: "SET while filling".to_owned(), reply: outcome.errors_text() });

@@ -2,7 +2,6 @@
 
 use std::io::{BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::Duration;
 
 use crate::BenchError;
 use crate::load::distribution::DistributionKind;
@@ -46,7 +45,7 @@ fn start_fake_server() -> SocketAddr {
 }
 
 fn plan_with_fake_server(stop: StopCondition) -> LoadPlan {
-    LoadPlan { addr: start_fake_server(), connections: 3, pipeline: 16, stop, rate: None, resp3: false }
+    LoadPlan { addr: start_fake_server(), connections: 3, pipeline: 16, stop, resp3: false }
 }
 
 fn generator(mix: &str) -> Generator {
@@ -78,15 +77,6 @@ fn nulls_and_error_replies_are_counted_by_kind() {
         .expect("a run");
     assert_eq!(outcome.nulls + outcome.error_count(), 500);
     assert_eq!(outcome.errors.keys().collect::<Vec<_>>(), ["OOM"]);
-}
-
-#[test]
-fn an_open_loop_sends_what_its_schedule_says() {
-    let mut plan = plan_with_fake_server(StopCondition::After(Duration::from_millis(200)));
-    plan.rate = Some(2000.0);
-    let outcome = Engine::run(&plan, &mut generator("get"), |_| ()).expect("a run");
-    assert_eq!(outcome.requests, 400);
-    assert!(outcome.elapsed >= Duration::from_millis(199));
 }
 
 #[test]

@@ -70,14 +70,14 @@ pub(crate) fn measure_sample(server: &Server, plan: &LoadPlan, generator: &mut G
     Ok((sample, outcome))
 }
 
-/// Plans a load without a fixed rate: each connection sends its next batch when the previous one is answered.
+/// Plans a closed loop: each connection sends its next batch when the previous one is answered.
 pub(crate) fn closed_loop_plan(setting: &CompareSetup<'_>, server: &Server, pipeline: u64, requests: u64) -> LoadPlan {
     LoadPlan {
         addr: server.addr,
         connections: setting.args.connections,
         pipeline,
         stop: StopCondition::Requests(requests),
-        rate: None,
+
         resp3: false,
     }
 }
