@@ -14,14 +14,12 @@ import os
 import pathlib
 import random
 import struct
-import subprocess
 import sys
-import tempfile
 import time
 
 sys.dont_write_bytecode = True
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
-from nodes import StrictClient
+import nodes
 
 MIB = 1 << 20
 # Name, nodes, maxmemory in MiB, and the cluster whose prediction it checks.
@@ -49,29 +47,16 @@ def sizes_of(keys, is_mixed):
 
 
 @contextlib.contextmanager
-def cluster(program, port, nodes, maxmemory_mib):
-    with contextlib.ExitStack() as stack:
-        flags = ["--dir", stack.enter_context(tempfile.TemporaryDirectory()), "--maxmemory", f"{maxmemory_mib}mb", "--threads", "1"]
-        for at in range(nodes):
-            join = ["--join", f"127.0.0.1:{port}"] if at else []
-            process = subprocess.Popen([program, "--port", str(port + at), *flags, *join], stderr=subprocess.DEVNULL)
-            stack.callback(process.wait)
-            stack.callback(process.kill)
-        for _ in range(600):
-            with contextlib.suppress(OSError):
-                infos = [StrictClient(port + at).all([[b"INFO", b"cluster"]])[0] for at in range(nodes)]
-                if all(b"settled:1" in info and b"alive:%d" % nodes in info for info in infos):
-                    break
-            time.sleep(0.1)
-        else:
-            sys.exit("a cluster does not form")
-        yield StrictClient(port)
+def cluster(program, count, maxmemory_mib):
+    nodes.PROGRAM = program
+    with nodes.Cluster("--maxmemory", f"{maxmemory_mib}mb", "--threads", "1") as started:
+        yield nodes.StrictClient(started.add(count)[0].port)
 
 
 def replay(program, keys, sizes, ttl_ms, keys_per_s):
     """Returns the hit ratio of each cluster, and its prediction."""
     with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(cluster(program, 7300 + 10 * at, *it[1:3])) for at, it in enumerate(CLUSTERS)]
+        clients = [stack.enter_context(cluster(program, *it[1:3])) for it in CLUSTERS]
         hits, began = collections.Counter(), time.monotonic()
         for start in range(0, len(keys), DEPTH):
             time.sleep(max(0, began + start / keys_per_s - time.monotonic()))

@@ -11,18 +11,17 @@ import multiprocessing
 import os
 import pathlib
 import random
-import socket
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 
 sys.dont_write_bytecode = True
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
-from nodes import StrictClient, request
-
+import chart
+import nodes
 import values
+from nodes import StrictClient, request
 
 MIB = 1 << 20
 ROUNDS = 3
@@ -71,21 +70,23 @@ class Server(StrictClient):
 
 
 @contextlib.contextmanager
-def running(program, maxmemory_mib, *flags, port=12_345):
+def running(program, maxmemory_mib, *flags):
     if program == VALKEY:
         flags = ("--maxmemory-policy", "allkeys-lru", *flags)
+
+    nodes.PROGRAM = program
     with tempfile.TemporaryDirectory() as folder:
-        flags = ["--port", str(port), "--dir", folder, "--save", "", "--maxmemory", f"{maxmemory_mib}mb", *flags]
-        process = subprocess.Popen([program, *flags], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        node = nodes.Node(folder, ["--save", "", "--maxmemory", f"{maxmemory_mib}mb", *flags], launcher=[])
         try:
-            for _ in range(500):
-                with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-                    break
-                time.sleep(0.01)
-            yield Server(process, port)
+            nodes.wait_for("the server listens", lambda: connect(node))
+            yield connect(node)
         finally:
-            process.kill()
-            process.wait()
+            node.kill()
+
+
+def connect(node):
+    with contextlib.suppress(OSError):
+        return Server(node.process, node.port)
 
 
 def shuffled(kind):
@@ -127,23 +128,13 @@ def kept():
 
 
 def draw(bars):
-    unit, parts = 400 / max(ratio for _, ratio in bars), []
-    for index, (title, ratio) in enumerate(bars):
-        y = 64 + 40 * index
-        parts += [
-            f'<text x="250" y="{y + 18}" text-anchor="end">{title}</text>',
-            f'<rect x="260" y="{y}" width="{ratio * unit:.0f}" height="18" fill="#0072b2"/>',
-            f'<rect x="260" y="{y + 20}" width="{unit:.0f}" height="8" fill="#999"/>',
-            f'<text x="{266 + ratio * unit:.0f}" y="{y + 14}" font-weight="bold">{ratio:.1f} ×</text>',
-        ]
-    height = 72 + 40 * len(bars)
-    svg = f"""<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 720 {height}" font-family="sans-serif" font-size="14" fill="#222">
-<rect width="720" height="{height}" fill="#fff"/>
-<text x="16" y="28" font-size="17" font-weight="bold">Keys that fit into 100 MB</text>
-<rect x="260" y="38" width="12" height="12" fill="#0072b2"/><text x="278" y="49">Rondache</text>
-<rect x="370" y="38" width="12" height="12" fill="#999"/><text x="388" y="49">Valkey with jemalloc</text>
-"""
-    (pathlib.Path(__file__).resolve().parents[2] / "docs" / "memory.svg").write_text(svg + "\n".join(parts) + "\n</svg>\n")
+    shapes = [chart.heading("Keys that fit into 100 MB")]
+    largest = max(ratio for _, ratio in bars)
+    for y, (title, ratio) in zip(itertools.count(64, 64), bars):
+        shapes.append(chart.text(16, y + 18, title, "start"))
+        shapes += chart.bars(370, y, 420, {"Rondache": ratio, "Valkey": 1}, "{:.1f} ×", largest)
+
+    chart.save(pathlib.Path(__file__).resolve().parents[2] / "docs/memory.svg", shapes, height=y + 56)
 
 
 def collections():
@@ -198,12 +189,12 @@ def cluster():
         with running(VALKEY, 100) as server:
             server.fill(sample, 200 * MIB)
             theirs = 3 * int(server("DBSIZE"))
-        with contextlib.ExitStack() as stack:
-            flags = lambda index: ["--join", "127.0.0.1:12345"] if index else []
-            nodes = [stack.enter_context(running(RONDACHE, 100, *flags(index), port=12_345 + 10 * index)) for index in range(3)]
-            time.sleep(10)
-            nodes[0].fill(sample, 750 * MIB, 12 * MIB)
-            ours = int(nodes[0]("DBSIZE"))
+
+        nodes.PROGRAM = RONDACHE
+        with nodes.Cluster("--maxmemory", "100mb") as three:
+            server = connect(three.add(3)[0])
+            server.fill(sample, 750 * MIB, 12 * MIB)
+            ours = int(server("DBSIZE"))
         row(title, f"{theirs:,}", f"{ours:,}", f"{ours / theirs:.2f}")
 
 

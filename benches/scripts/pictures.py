@@ -1,9 +1,11 @@
 #!/usr/bin/env python3
-"""Draws the pictures of docs/placement.md and docs/avalanches.md from real nodes.
+"""Draws the pictures of docs/placement.md, docs/avalanches.md and docs/shield.md from real nodes.
 
     python3 benches/scripts/pictures.py RONDACHE placement|avalanche|forecast
+    pg_virtualenv python3 benches/scripts/pictures.py RONDACHE shield SCENARIO [OPTION ...]
 
 The first grows a cluster to ten nodes. The second takes eleven minutes. The third takes three, and only prints figures.
+`shield` passes its arguments to `rondache-bench shield`, which must lie beside RONDACHE.
 """
 import binascii
 import bisect
@@ -18,42 +20,28 @@ import random
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-import urllib.request
 
 sys.dont_write_bytecode = True
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
-from nodes import StrictClient
+import chart
+import nodes
+from chart import COLOURS, line, text
 
 DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
 KEYS = [b"page:%d" % number for number in range(100_000)]
 SLOTS = 16384
 TTL_S, WATCH_S, STEP_S = 300, 660, 5
-# Okabe and Ito's colours, which differ without colour vision, too.
-COLOURS = ["#d55e00", "#0072b2", "#009e73", "#e6b800"]
 # For curves: grey without jitter, and the blues of Rondache with it.
-SHADES = ["#8c959f", "#0072b2", "#56b4e9"]
+SHADES = [chart.GREY, COLOURS[0], COLOURS[4]]
 cleanup = contextlib.ExitStack()
 
 
-def start(port, *flags):
-    folder = cleanup.enter_context(tempfile.TemporaryDirectory())
-    command = [sys.argv[1], f"--port={port}", f"--dir={folder}", "--threads=1", "--loglevel=nothing", *flags]
-    cleanup.callback(cleanup.enter_context(subprocess.Popen(command)).kill)
+def new_cluster(*flags):
+    return cleanup.enter_context(nodes.Cluster("--threads=1", *flags, patience_s=300))
 
 
-def settle(ports):
-    for _ in range(300):
-        time.sleep(1)
-        with contextlib.suppress(OSError):
-            views = (json.load(urllib.request.urlopen(f"http://127.0.0.1:{port + 2000}/cluster", timeout=5)) for port in ports)
-            if all(view["settled"] and view["live_members"] == len(ports) for view in views):
-                return
-    sys.exit("the cluster has not settled")
-
-
-class Client(StrictClient):
+class Client(nodes.StrictClient):
     def missing(self, keys):
         """Reads the keys, and returns those without a value. `reply` would be too slow for that."""
         self.socket.sendall(b"MGET %b\r\nPING\r\n" % b" ".join(keys))
@@ -61,34 +49,6 @@ class Client(StrictClient):
         while not replies.endswith(b"+PONG\r\n"):
             replies += self.reader.read1() or sys.exit("the node has ended")
         return [key for key, value in zip(keys, replies[:-7].split(b"$")[1:], strict=True) if value == b"-1\r\n"]
-
-
-def text(x, y, words, anchor="middle", weight="normal"):
-    return f'<text x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}" font-weight="{weight}">{words}</text>'
-
-
-def line(points, colour, width):
-    path = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
-    return f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="{width}" stroke-linejoin="round"/>'
-
-
-def plot(title, x_label, x_ticks, y_ticks, series):
-    left, width = 70, 760
-    share = lambda value, ticks: (value - ticks[0]) / (ticks[-1] - ticks[0])
-    x_of, y_of = lambda x: left + width * share(x, x_ticks), lambda y: 280 - 230 * share(y, y_ticks)
-    shapes = [text(left + width / 2, 28, title, weight="bold"), text(left + width / 2, 322, x_label)]
-    shapes += [text(x_of(x), 300, x) for x in x_ticks]
-    for y in y_ticks:
-        shapes += [line([(left, y_of(y)), (left + width, y_of(y))], "#ddd", 1), text(left - 8, y_of(y) + 5, f"{y:,}", "end")]
-    return shapes + [line([(x_of(x), y_of(y)) for x, y in points], colour, 2) for points, colour in zip(series, SHADES)]
-
-
-def save(name, shapes, legend=(), height=375, colours=COLOURS):
-    for at, (label, colour) in enumerate(zip(legend, colours)):
-        x = 70 + at * 760 / len(legend)
-        shapes += [line([(x, 350), (x + 20, 350)], colour, 8), text(x + 28, 355, label, "start")]
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 860 {height}" font-family="sans-serif" font-size="14" fill="#222">'
-    (DOCS / name).write_text("\n".join([head, f'<rect width="860" height="{height}" fill="#fff"/>', *shapes, "</svg>\n"]))
 
 
 def draw_ring(x, title, slots):
@@ -102,9 +62,9 @@ def draw_ring(x, title, slots):
     return shapes
 
 
-def join_plain_ring(points_per_node, nodes):
+def join_plain_ring(points_per_node, count):
     """Yields the owners of evenly spaced keys, before and after the last node has joined."""
-    points = [(random.random() * SLOTS, node) for node in range(nodes) for _ in range(points_per_node)]
+    points = [(random.random() * SLOTS, node) for node in range(count) for _ in range(points_per_node)]
     for ring in sorted(points[:-points_per_node]), sorted(points):
         yield [ring[bisect.bisect(ring, (key,)) % len(ring)][1] for key in range(SLOTS)]
 
@@ -116,34 +76,34 @@ def judge(before, after):
 
 
 def placement():
-    ports, tables = range(7801, 7811), []
-    for nodes, port in enumerate(ports, 1):
-        # On a busy machine a slow node must not count as dead, because a failover moves slots, too.
-        start(port, f"--join=127.0.0.1:{ports[0]}", "--suspicion-timeout=30s")
-        settle(ports[:nodes])
+    # On a busy machine a slow node must not count as dead, because a failover moves slots, too.
+    cluster = new_cluster("--suspicion-timeout=30s")
+    size = 10
+    tables = []
+    for _ in range(size):
+        ports = [node.port for node in cluster.add()]
         ranges = Client(ports[0] + 1000)("CLUSTER", "SLOTS")
         # The ports of one node differ by thousands.
-        numbers = lambda holders: [(int(holder[1]) - ports[0]) % 1000 for holder in holders]
+        numbers = lambda holders: [[port % 1000 for port in ports].index(holder[1] % 1000) for holder in holders]
         tables.append({slot: numbers(holders) for first, last, *holders in ranges for slot in range(int(first), int(last) + 1)})
     cleanup.close()
     rings = draw_ring(230, "Three nodes", tables[2]) + draw_ring(630, "Node D has joined", tables[3])
-    save("ring.svg", rings, [f"node {name}" for name in "ABCD"])
+    chart.save(DOCS / "ring.svg", rings + chart.legend(f"node {name}" for name in "ABCD"))
 
     random.seed(1)
     joins = {
-        "hash modulo nodes": [[[binascii.crc32(key) % count for key in KEYS] for count in (nodes - 1, nodes)]],
-        "plain ring": [join_plain_ring(1, nodes) for _ in range(200)],
-        "ring, 160 virtual nodes": [join_plain_ring(160, nodes) for _ in range(200)],
+        "hash modulo nodes": [[[binascii.crc32(key) % count for key in KEYS] for count in (size - 1, size)]],
+        "plain ring": [join_plain_ring(1, size) for _ in range(200)],
+        "ring, 160 virtual nodes": [join_plain_ring(160, size) for _ in range(200)],
         "Rondache": [[[table[binascii.crc_hqx(key, 0) % SLOTS][0] for key in KEYS] for table in tables[-2:]]],
     }
-    shapes = [text(430, 28, "A tenth node joins. The best possible figure is 10 % for both", weight="bold")]
-    shapes += [text(200, 64, "Keys of the fullest node", "start"), text(430, 64, "Keys that change their owner", "start")]
-    for y, (name, runs) in zip(itertools.count(94, 36), joins.items()):
-        shapes.append(text(188, y + 5, name, "end"))
-        for x, percent in zip((200, 430), map(statistics.mean, zip(*itertools.starmap(judge, runs)))):
-            end, colour = x + 4 * percent, COLOURS[1] if name == "Rondache" else "#999"
-            shapes += [line([(x, y), (end, y)], colour, 22), text(end + 8, y + 5, f"{percent:.1f} %", "start")]
-    save("placement.svg", shapes, height=235)
+    judged = {name: list(itertools.starmap(judge, runs)) for name, runs in joins.items()}
+
+    shapes = [chart.heading("A tenth node joins. The best possible figure is 10 % for both")]
+    for column, (x, title) in enumerate([(190, "Keys of the fullest node"), (590, "Keys that change their owner")]):
+        percents = {name: statistics.mean(run[column] for run in runs) for name, runs in judged.items()}
+        shapes += [text(x, 64, title, "start"), *chart.bars(x, 94, 210, percents, "{:.1f} %", largest=100)]
+    chart.save(DOCS / "placement.svg", shapes, height=200)
 
 
 def store(client, keys, ttl_s=TTL_S):
@@ -171,23 +131,20 @@ def count_misses(port):
 
 
 def avalanche():
-    percents, ports = {"no jitter": 0, "10 % jitter": 10, "50 % jitter": 50}, range(7821, 7824)
-    for port, percent in zip(ports, percents.values()):
-        start(port, f"--ttl-jitter={percent}", "--ttl-jitter-keys=all")
-        settle([port])
+    percents = {"no jitter": 0, "10 % jitter": 10, "50 % jitter": 50}
+    ports = [new_cluster(f"--ttl-jitter={percent}", "--ttl-jitter-keys=all").add()[0].port for percent in percents.values()]
     with concurrent.futures.ProcessPoolExecutor(len(ports)) as pool:
         runs = dict(zip(percents, pool.map(count_misses, ports)))
     for label, misses in runs.items():
         print(f"{label}: {max(misses) // STEP_S:,} queries a second in the worst {STEP_S} s, {sum(misses):,} in all")
     title = f"Queries a second at the database: {len(KEYS):,} keys with a TTL of {TTL_S} s, under ttl-jitter-keys all"
     series = [[((at + 0.5) * STEP_S, count / STEP_S) for at, count in enumerate(misses)] for misses in runs.values()]
-    shapes = plot(title, "seconds since the keys were written", range(0, WATCH_S + 1, 60), range(0, 10_001, 2000), series)
-    save("avalanche.svg", shapes, runs, colours=SHADES)
+    chart.save(DOCS / "avalanche.svg", chart.curves(title, "seconds since the keys were written", dict(zip(runs, series)), SHADES))
 
 
-def watch_forecast(prefix, follows):
+def watch_forecast(port, prefix, follows):
     """Fills keys with a TTL of 90 s, and reads 7,000 a second. Prints the forecast, and the worst second of each TTL."""
-    client, keys = Client(7821), [b"%b%d" % (prefix.encode(), number) for number in range(len(KEYS))]
+    client, keys = Client(port), [b"%b%d" % (prefix.encode(), number) for number in range(len(KEYS))]
     store(client, keys, 90)
     for turn in range(2):
         misses, began = collections.Counter(), time.monotonic()
@@ -204,13 +161,28 @@ def watch_forecast(prefix, follows):
 
 
 def forecast():
-    for port in range(7821, 7824):
-        start(port, "--join=127.0.0.1:7821")
-    settle(range(7821, 7824))
+    port = new_cluster().add(3)[0].port
     with concurrent.futures.ProcessPoolExecutor(2) as pool:
-        list(pool.map(watch_forecast, ["ignored:", "followed:"], [False, True]))
+        list(pool.map(watch_forecast, [port, port], ["ignored:", "followed:"], [False, True]))
+
+
+def shield(scenario, *options):
+    bench = pathlib.Path(nodes.PROGRAM).with_name("rondache-bench")
+    report = subprocess.check_output([bench, "shield", scenario, "--rondache", nodes.PROGRAM, "--curves", "--format=json", *options])
+
+    # The title of the curves is that of the figures, followed by the conditions.
+    (title, figures), (long_title, points) = sorted(json.loads(report).items())
+    print(*figures, sep="\n")
+
+    series = collections.defaultdict(list)
+    for point in points:
+        series[point["server"]].append((point["second"], point["value"]))
+
+    shapes = chart.curves(f"{title}: {points[0]['figure']}", "seconds", series)
+    chart.save(DOCS / f"shield/{scenario}.svg", [*shapes, text(chart.WIDTH / 2, 48, long_title.removeprefix(f"{title}: "))])
 
 
 if __name__ == "__main__":
+    nodes.PROGRAM = sys.argv[1]
     with cleanup:
-        {"placement": placement, "avalanche": avalanche, "forecast": forecast}[sys.argv[2]]()
+        {"placement": placement, "avalanche": avalanche, "forecast": forecast, "shield": shield}[sys.argv[2]](*sys.argv[3:])

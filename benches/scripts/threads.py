@@ -20,6 +20,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 sys.path.append(str(Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
+import chart
 import nodes
 
 KEYS, ROUND_REQUESTS, VALUE = 1 << 20, 1 << 17, b"v" * 64
@@ -30,7 +31,6 @@ CASES = [
     ("32mb", 1, [("SET at the limit", "SET", KEYS)]),
     ("1gb", 2, [("SET with a replica", "SET", KEYS)]),
 ]
-COLOURS = ["#0072b2", "#d55e00", "#56b4e9", "#e69f00", "#009e73", "#cc79a7"]
 
 
 def own_keys(node):
@@ -108,18 +108,8 @@ def measure(workers, rounds):
 
 
 def draw(workers, curves):
-    top = int(max(map(max, curves.values())) / 1e6) + 1
-    x, y = lambda count: round(50 + 420 * count / max(workers)), lambda rate: round(320 - 270 * rate / 1e6 / top)
-    shapes = ['<text x="16" y="26" font-weight="bold">Million requests a second, by the number of workers</text>']
-    for millions in range(0, top + 1, top // 8 + 1):
-        shapes.append(f'<path d="M50 {y(millions * 1e6)}h420" stroke="#ddd"/><text x="24" y="{y(millions * 1e6) + 4}">{millions}</text>')
-    shapes += [f'<text x="{x(count)}" y="340" text-anchor="middle">{count}</text>' for count in workers]
-    for at, ((title, rates), colour) in enumerate(zip(curves.items(), COLOURS)):
-        points = " ".join(f"{x(count)},{y(rate)}" for count, rate in [(0, 0), *zip(workers, rates)])
-        shapes.append(f'<polyline points="{points}" fill="none" stroke="{colour}" stroke-width="2"/>')
-        shapes.append(f'<text x="490" y="{60 + 22 * at}" fill="{colour}">{title}</text>')
-    start = '<svg xmlns="http://www.w3.org/2000/svg" width="640" height="356" font-family="sans-serif" font-size="13">'
-    return "\n".join([start, '<rect width="640" height="356" fill="#fff"/>', *shapes, "</svg>\n"])
+    series = {title: [(0, 0), *zip(workers, (rate / 1e6 for rate in rates))] for title, rates in curves.items()}
+    return chart.curves("Million requests a second", "workers", series)
 
 
 cores = len(os.sched_getaffinity(0))
@@ -130,4 +120,4 @@ parser.add_argument("--rounds", type=int, default=15)
 parser.add_argument("--svg", type=Path, default="threads.svg", help="default: %(default)s")
 options = parser.parse_args()
 nodes.PROGRAM = options.program
-options.svg.write_text(draw(options.workers, dict(measure(options.workers, options.rounds))))
+chart.save(options.svg, draw(options.workers, dict(measure(options.workers, options.rounds))))

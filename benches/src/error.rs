@@ -44,9 +44,6 @@ pub enum BenchError {
         /// The error reply.
         reply: String,
     },
-    /// This project's server misses a documented goal.
-    #[error("goals missed: {0}")]
-    Missed(String),
     /// An invalid value on the command line.
     #[error("{0}")]
     Usage(String),

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! commands/   one file or folder per subcommand
-//! load/       what is sent, and the loop that sends it
+//! load/       what is sent, and the closed and the open loop that send it
 //! net/        RESP over sockets
-//! proc/       server processes: start, pin, measure, end
+//! proc/       server processes: start, join, limit, pin, measure, end
 //! trace/      access traces, decoded
-//! output/     tables, plots, progress
+//! output/     tables, progress
 //! stats/      medians
 //! ```
 //! It speaks RESP over real sockets only and depends on no server.

@@ -1,7 +1,6 @@
-//! Reports: one table type, four formats, and SVG plots.
+//! Reports: one table type in four formats.
 
 pub mod progress;
-pub mod svg;
 pub mod table;
 
 use std::io::Write;

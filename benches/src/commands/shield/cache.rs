@@ -1,24 +1,21 @@
 //! The cache under test: three Rondache nodes with a shield rule, or one process of another server.
 
-use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::application::ApplicationPlan;
-use super::server_error;
 use crate::error::Result;
 use crate::net::{Client, Value};
-use crate::proc::affinity::CorePlacement;
-use crate::proc::server::{Dialect, free_address};
-use crate::proc::{Server, ServerSpec, guard};
+use crate::proc::deployment::{Conditions, Deployment, Topology};
+use crate::proc::server::Dialect;
+use crate::proc::{ServerSpec, guard};
 
 const NODES: usize = 3;
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The duration of a shield lease. The shield uses a longer one only if loads from the origin are slow.
 pub(super) const LEASE: Duration = Duration::from_secs(3);
 
 /// The servers. They end when the value is dropped.
 pub(super) struct CacheServers {
-    servers: Vec<Server>,
+    deployment: Deployment,
     /// The number of calls of [`CacheServers::stop_or_restart_last_node`].
     stop_or_restart_count: u32,
 }
@@ -26,48 +23,26 @@ pub(super) struct CacheServers {
 impl CacheServers {
     /// Starts the servers. Rondache gets a shield rule with these `options` for the prefix `page:`.
     pub(super) fn start(spec: &ServerSpec, options: &str) -> Result<Self> {
-        let mut cache = Self { servers: Vec::new(), stop_or_restart_count: 0 };
         if spec.dialect != Dialect::Rondache {
-            cache.servers.push(Server::start(spec, &CorePlacement::unpinned())?);
-            return Ok(cache);
+            let deployment = Deployment::start(spec, &Topology::Single, &Conditions::default())?;
+            return Ok(Self { deployment, stop_or_restart_count: 0 });
         }
+
         let spec = spec.with_arguments(&["--shield-rules".to_owned(), format!("page: {options}")]);
-        let bus = free_address()?;
-        let first = spec.with_arguments(&[format!("--bus-listen={bus}"), "--new-cluster".to_owned()]);
-        cache.servers.push(Server::start(&first, &CorePlacement::unpinned())?);
-        let joining = spec.with_arguments(&[format!("--join={}@{}", cache.servers[0].addr, bus.port())]);
-        for _ in 1..NODES {
-            cache.servers.push(Server::start(&joining, &CorePlacement::unpinned())?);
-        }
-        let began = Instant::now();
-        while !cache.is_settled()? {
-            if began.elapsed() > SETTLE_TIMEOUT {
-                return Err(server_error(&spec.name, "the nodes do not form a cluster"));
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let deployment = Deployment::start(&spec, &Topology::Cluster(NODES), &Conditions::default())?;
+
         // The slots have just moved. For one `LEASE` after a move, the shield may treat a newly stored value as
         // outdated, and have it loaded again. Wait until that is over.
         std::thread::sleep(LEASE);
-        Ok(cache)
-    }
-
-    fn is_settled(&self) -> Result<bool> {
-        for server in &self.servers {
-            let number = |field| server.client()?.info_number("cluster", field);
-            if number("cluster_members_alive")? != NODES as u64 || number("cluster_settled")? != 1 {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        Ok(Self { deployment, stop_or_restart_count: 0 })
     }
 
     pub(super) fn ports(&self) -> Vec<u16> {
-        self.servers.iter().map(|server| server.addr.port()).collect()
+        self.deployment.servers().map(|server| server.addr.port()).collect()
     }
 
     pub(super) fn client(&self) -> Result<Client> {
-        self.servers[0].client()
+        Client::connect(self.deployment.entries()[0])
     }
 
     /// Stores version 0 of all pages at once.
@@ -90,26 +65,20 @@ impl CacheServers {
 
     /// Kills all servers, and starts them again at their addresses.
     pub(super) fn restart(&mut self) -> Result<()> {
-        let ended: Vec<(ServerSpec, SocketAddr)> =
-            self.servers.drain(..).map(|server| (server.spec.clone(), server.addr)).collect();
-        for (spec, addr) in ended {
-            self.servers.push(Server::start_at(&spec, &CorePlacement::unpinned(), addr)?);
-        }
-        Ok(())
+        self.deployment.servers().for_each(|server| guard::kill(server.pid));
+        (0..self.deployment.servers().count()).try_for_each(|index| self.deployment.start_again(index))
     }
 
     /// Each call applies the next action of a cycle to the last node: kill, restart, SIGTERM, restart. Does nothing if
     /// there is only one server.
     pub(super) fn stop_or_restart_last_node(&mut self) -> Result<()> {
-        let [_, .., last] = self.servers.as_mut_slice() else { return Ok(()) };
+        let Some(pid) = self.deployment.servers().nth(NODES - 1).map(|last| last.pid) else { return Ok(()) };
         match self.stop_or_restart_count % 4 {
-            0 => guard::kill(last.pid),
-            2 => guard::send_sigterm(last.pid),
-            _ => {
-                guard::kill(last.pid);
-                *last = Server::start_at(&last.spec, &CorePlacement::unpinned(), last.addr)?;
-            }
+            0 => guard::kill(pid),
+            2 => guard::send_sigterm(pid),
+            _ => self.deployment.start_again(NODES - 1)?,
         }
+
         self.stop_or_restart_count += 1;
         Ok(())
     }

@@ -10,15 +10,12 @@ mod callers;
 mod invalidation;
 mod matrix;
 
-use std::path::PathBuf;
-
 use clap::{Args, ValueEnum, value_parser};
 
 use self::application::{Application, ApplicationPlan, Language, ORIGIN_CONNECTIONS, QUERY_MS, Sample};
 use self::cache::{CacheServers, LEASE};
 use super::servers::ServerArgs;
-use crate::error::{BenchError, Context, Result};
-use crate::output::svg::{Plot, Series};
+use crate::error::{BenchError, Result};
 use crate::output::{self, Cell, Format, Table, print_note};
 use crate::proc::ServerSpec;
 use crate::proc::server::Dialect;
@@ -56,9 +53,9 @@ pub struct ShieldArgs {
     /// Options of the rule, instead of the scenario's own
     #[arg(long)]
     rule: Option<String>,
-    /// A directory for the plots
-    #[arg(long, value_name = "DIR")]
-    plots: Option<PathBuf>,
+    /// Also report the curves over time, which `benches/scripts/pictures.py` draws
+    #[arg(long)]
+    curves: bool,
     /// How the report is written
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -105,15 +102,15 @@ pub fn run(args: &ShieldArgs) -> Result<()> {
                     tables.push(invalidation::measure(spec, args.keys)?);
                 }
             }
-            _ => tables.push(scenario.compare(args, &servers)?),
+            _ => tables.extend(scenario.compare(args, &servers)?),
         }
     }
     output::print(&tables, args.format)
 }
 
 impl Scenario {
-    /// Measures all servers, and writes the plot.
-    fn compare(self, args: &ShieldArgs, servers: &[ServerSpec]) -> Result<Table> {
+    /// Measures all servers. Returns their figures, and with `--curves` their curves.
+    fn compare(self, args: &ShieldArgs, servers: &[ServerSpec]) -> Result<Vec<Table>> {
         let described = self.to_possible_value().unwrap_or_default();
         let title = described.get_help().map(ToString::to_string).unwrap_or_default();
         let rule = args.rule.clone().unwrap_or_else(|| self.shield_rule_options(args));
@@ -121,26 +118,27 @@ impl Scenario {
             "{} reads/s; PostgreSQL with {ORIGIN_CONNECTIONS} connections, {QUERY_MS} ms a query; SHIELD SET page: {rule}",
             args.rate
         );
-        let mut plot = Plot { title, subtitle, x_label: "seconds".into(), y_label: String::new(), series: Vec::new() };
-        let (mut columns, mut rows) = (Vec::new(), Vec::new());
+
+        let mut curves = Table::new(format!("{title}: {subtitle}"), &["server", "second", "figure", "value"]);
+        let mut columns = Vec::new();
+        let mut rows = Vec::new();
         for spec in servers {
-            print_note(&format!("{}: {}", plot.title, spec.name));
+            print_note(&format!("{title}: {}", spec.name));
             let Outcome { figures, y_label, points } = self.measure(args, CacheServers::start(spec, &rule)?)?;
+
+            let name = Cell::from(spec.name.as_str());
+            for (second, value) in points {
+                curves.push_row(vec![name.clone(), Cell::Number(second, 2), y_label.into(), Cell::Number(value, 0)]);
+            }
+
             let cells;
-            (columns, cells) = [("server", spec.name.as_str().into())].into_iter().chain(figures).unzip();
+            (columns, cells) = [("server", name)].into_iter().chain(figures).unzip();
             rows.push(cells);
-            y_label.clone_into(&mut plot.y_label);
-            plot.series.push(Series { label: spec.name.clone(), points });
         }
-        if let Some(dir) = &args.plots {
-            let path = dir.join(format!("{}.svg", described.get_name()));
-            std::fs::create_dir_all(dir)
-                .and_then(|()| std::fs::write(&path, plot.to_svg()))
-                .context(|| format!("writing {}", path.display()))?;
-        }
-        let mut table = Table::new(plot.title, &columns);
+
+        let mut table = Table::new(title, &columns);
         rows.into_iter().for_each(|cells| table.push_row(cells));
-        Ok(table)
+        Ok(if args.curves { vec![table, curves] } else { vec![table] })
     }
 
     fn shield_rule_options(self, args: &ShieldArgs) -> String {
