@@ -16,7 +16,7 @@ use rondache_test_kit::process::{ClusterProcess, wait_until_slot_tables_agree};
 
 use crate::support::{Load, wait_until};
 
-/// The longest that a call may take while its node dies. `rondache-bench client kill` measures the actual time.
+/// The longest that a call may take while its node dies.
 const FAILOVER_LATENCY_MAX: Duration = Duration::from_millis(1200);
 
 async fn client_seeded_with(cluster: &ClusterProcess, nodes: &[usize]) -> Client {
