@@ -186,7 +186,7 @@ impl Deployment {
         self.wait_until_settled()
     }
 
-    /// Restarts the nodes of a cluster one after the other. They find each other again only if they have a `dir`.
+    /// Restarts the nodes of a cluster one after the other.
     ///
     /// # Errors
     /// As [`Deployment::leave`].
@@ -198,6 +198,23 @@ impl Deployment {
         }
 
         Ok(())
+    }
+
+    /// Kills all processes, and starts them again. The first node of a cluster does not wait for its former members.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    pub fn restart_empty(&mut self) -> Result<()> {
+        self.servers().for_each(|server| guard::kill(server.pid));
+
+        let usual = self.members[0].server.spec.clone();
+        if usual.dialect == Dialect::Rondache {
+            self.members[0].server.spec.arguments.push("--new-cluster".to_owned());
+        }
+
+        let restarted = (0..self.members.len()).try_for_each(|index| self.start_again(index));
+        self.members[0].server.spec = usual;
+        restarted
     }
 
     /// Starts a process again at its address. Kills it first if it still runs.

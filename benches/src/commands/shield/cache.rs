@@ -65,8 +65,7 @@ impl CacheServers {
 
     /// Kills all servers, and starts them again at their addresses.
     pub(super) fn restart(&mut self) -> Result<()> {
-        self.deployment.servers().for_each(|server| guard::kill(server.pid));
-        (0..self.deployment.servers().count()).try_for_each(|index| self.deployment.start_again(index))
+        self.deployment.restart_empty()
     }
 
     /// Each call applies the next action of a cycle to the last node: kill, restart, SIGTERM, restart. Does nothing if
