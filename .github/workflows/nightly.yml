@@ -22,7 +22,8 @@ jobs:
         run: |
           apt-get update -q
           mkdir /sys/fs/cgroup/job
-          for pid in $(cat /sys/fs/cgroup/cgroup.procs); do echo "$pid" >/sys/fs/cgroup/job/cgroup.procs || true; done
+          pids=$(cat /sys/fs/cgroup/cgroup.procs)
+          for pid in $pids; do echo "$pid" >/sys/fs/cgroup/job/cgroup.procs || true; done
       - run: .ci/nightly ${{ matrix.part }}
       - if: failure() && matrix.part == 'fuzz'
         uses: actions/upload-artifact@v4
