@@ -15,7 +15,7 @@
 //! hand of its own.
 //!
 //! The parameters come from replays of four real traces at eight cache sizes, compared with exact LRU, Valkey's sampled
-//! LRU and LFU, ARC, SIEVE, W-TinyLFU and exact S3-FIFO (`rondache-bench hitratio`). They showed:
+//! LRU and LFU, ARC, SIEVE, W-TinyLFU and exact S3-FIFO. They showed:
 //! - It is best to promote at the first hit, and with frequency 0. A real queue for main costs 8 bytes per entry, and
 //!   was *worse*: it helps that a promoted key has a random position relative to the hand.
 //! - A small queue of 5 % fails on loops (21.6 % hits instead of 33.3 % on a ledger trace). 10 to 20 % are equally
@@ -132,6 +132,8 @@ pub(crate) struct Evictor {
     domains: [CachePadded<EvictionDomain>; LOCK_DOMAINS],
     /// The cached candidate counts, at most one per kind of candidates. No other lock is taken while this one is held.
     censuses: Mutex<Vec<CachedCensus>>,
+    /// The evictions that still prefer the small queue, because main was searched in vain.
+    main_skips_left: AtomicUsize,
     /// Whether a list, a stream or a key without a TTL was ever evicted.
     has_evicted_data: AtomicBool,
 }

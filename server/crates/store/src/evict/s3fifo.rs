@@ -21,6 +21,8 @@ const SPARED_KEYS_MAX: usize = 128;
 const SMALL_QUEUE_POPS_MAX: usize = 4096;
 /// The maximum number of steps that a clock hand takes without a victim, before eviction picks a new random shard.
 const CLOCK_HAND_STEPS_MAX: usize = 32;
+/// Main may hold nothing but kept keys. A search then takes milliseconds, so this many evictions go by before the next.
+const MAIN_SKIPS_AFTER_VAIN_SEARCH: usize = 1024;
 /// A shard gets its own clock hand if it has more than this many times the evictable keys of an average shard. The
 /// average is rounded up.
 const LARGE_SHARD_FACTOR: usize = 64;
@@ -36,10 +38,19 @@ impl Keyspace<'_> {
     pub fn evict_s3fifo(&mut self, candidates: Candidates<'_>, rng: &mut fastrand::Rng) -> bool {
         self.release();
         let evictor = &self.store().evictor;
-        let is_small_due = || evictor.small_queue_len() * 100 > SMALL_QUEUE_PERCENT * evictor.entries();
-        self.evict_from_small_queue_while(is_small_due, candidates, rng)
+        let skips_main = evictor.main_skips_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        let small_percent = if skips_main { 0 } else { SMALL_QUEUE_PERCENT };
+        let is_small_due = || evictor.small_queue_len() * 100 > small_percent * evictor.entries();
+        if self.evict_from_small_queue_while(is_small_due, candidates, rng)
             || self.evict_from_main_queue(candidates, rng)
-            || self.evict_from_small_queue_while(|| evictor.small_queue_len() > 0, candidates, rng)
+        {
+            return true;
+        }
+
+        if !candidates.keep.prefixes.is_empty() {
+            evictor.main_skips_left.store(MAIN_SKIPS_AFTER_VAIN_SEARCH, Relaxed);
+        }
+        self.evict_from_small_queue_while(|| evictor.small_queue_len() > 0, candidates, rng)
             || self.evict_any(candidates, rng)
     }
 
