@@ -27,8 +27,10 @@ use super::{Memory, evict_one, eviction_scope};
 
 /// A node with replicas starts to evict this far below its limit, in percent.
 const EVICTION_MARGIN_PERCENT: u64 = 2;
-/// An eviction round starts only if at least this fraction of the keys must go, or `EVICTIONS_PER_ROUND_MAX` keys.
+/// An eviction round starts only if at least this fraction of the keys must go, or this many keys. Requests wait
+/// while a worker evicts, so rounds stay short on a large node, too.
 const EVICTION_SHARE_MIN: f64 = 0.001;
+const EVICTIONS_PER_ROUND_MIN: f64 = 128.0;
 /// The largest fraction of keys that is evicted in one round.
 const EVICTION_SHARE_MAX: f64 = 0.05;
 /// The maximum number of keys that are evicted in one round. It limits how long a worker is busy evicting.
@@ -79,7 +81,7 @@ impl PendingEvictions {
     fn start_round(&mut self, excess: f64, own_keys: f64, held_keys: f64) -> Option<(f64, usize)> {
         let share_max = EVICTION_SHARE_MAX.min(EVICTIONS_PER_ROUND_MAX / held_keys);
         let share = (excess - self.awaited / held_keys).min(share_max);
-        if share < EVICTION_SHARE_MIN.min(share_max) {
+        if share < EVICTION_SHARE_MIN.min(EVICTIONS_PER_ROUND_MIN / held_keys) {
             return None;
         }
         self.awaited += share * (held_keys - own_keys);
@@ -226,4 +228,20 @@ pub fn can_evict_for_replica(ks: &mut Keyspace<'_>, settings: &Settings, replica
     eviction_scope(settings.maxmemory_policy).is_some_and(|scope| {
         scope == Scope::All || ks.has_candidate(Candidates { scope, replica: Some(replica), keep: &settings.keep })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_writes_cause_short_rounds_however_many_keys_there_are() {
+        for held_keys in [1e5, 1e6, 1e8] {
+            let round_after = |writes: u32| {
+                PendingEvictions::default().start_round(f64::from(writes) / held_keys, held_keys / 2.0, held_keys)
+            };
+            let (_, evictions) = (1..10_000).find_map(round_after).unwrap();
+            assert!((40..=64).contains(&evictions), "{evictions} of {held_keys}");
+        }
+    }
 }
