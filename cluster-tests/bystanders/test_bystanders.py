@@ -39,6 +39,17 @@ def refusals(replies):
     return {reply for reply in (replies if isinstance(replies, list) else [replies]) if isinstance(reply, Refusal)}
 
 
+def set_limit(cgroup, names, value):
+    """Writes those of the files that this version of cgroups has."""
+    for name in names:
+        if (cgroup / name).exists():
+            (cgroup / name).write_text(str(value))
+
+
+def launcher_in(cgroup):
+    return ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$0" "$@"']
+
+
 class Case(unittest.TestCase):
     def setUp(self):
         began = time.monotonic()
@@ -66,25 +77,113 @@ class Case(unittest.TestCase):
         self.cluster.nodes[0].client(db)("SET", "probe", 1)
         return max(self.cluster.nodes, key=lambda node: b"db%d:" % db in Client(node.port + 1000)("INFO", "keyspace"))
 
-    def container(self):
-        """The launcher of a node in a cgroup of 256 MiB without swap."""
+    def cgroup(self, controller):
+        """The folder of a new cgroup with this controller, in version 1 or 2."""
         own = Path("/proc/self/cgroup").read_text()
         try:
-            if old := re.search(r":memory:(.*)", own):
-                parent, limit, swap = Path(f"/sys/fs/cgroup/memory{old[1]}"), "memory.limit_in_bytes", "memory.swappiness"
+            if old := re.search(rf"[:,]{controller}(?:,\w+)*:(.*)", own):
+                parent = Path(f"/sys/fs/cgroup/{controller}{old[1]}")
             else:
-                parent, limit, swap = Path(f"/sys/fs/cgroup{own.strip()[3:]}"), "memory.max", "memory.swap.max"
+                parent = Path(f"/sys/fs/cgroup{own.strip()[3:]}")
                 # In version 2, a cgroup that has processes cannot limit its children.
-                while "memory" not in (parent / "cgroup.subtree_control").read_text():
+                while controller not in (parent / "cgroup.subtree_control").read_text().split():
                     parent = parent.parent
             (cgroup := parent / f"rondache-test-{random.getrandbits(32)}").mkdir()
-            self.cluster.callback(cgroup.rmdir)
-            (cgroup / limit).write_text(str(256 * MIB))
-            if (cgroup / swap).exists():
-                (cgroup / swap).write_text("0")
         except OSError as error:
-            self.skipTest(f"SKIPPED: needs a cgroup with a memory limit: {error}")
-        return ["sh", "-c", f'echo $$ > {cgroup}/cgroup.procs && exec "$0" "$@"']
+            self.skipTest(f"SKIPPED: needs a cgroup with a {controller} limit: {error}")
+        self.cluster.callback(cgroup.rmdir)
+        return cgroup
+
+    def container(self, mib=256):
+        """The launcher of a node in a cgroup with this much memory, and without swap."""
+        cgroup = self.cgroup("memory")
+        set_limit(cgroup, ["memory.max", "memory.limit_in_bytes"], mib * MIB)
+        set_limit(cgroup, ["memory.swap.max", "memory.swappiness"], 0)
+        return launcher_in(cgroup)
+
+
+class BackgroundWork(Case):
+    """These tests count events, so they hold on any machine."""
+
+    def grow_values(self, client, thousands, write):
+        """Replaces small values by large ones, but keeps every fourth in use, so that no eviction frees a page."""
+        client.fill("small", range(thousands), lambda rng: rng.randbytes(900))
+        used = [f"small:{thousand:06}:{at}" for thousand in range(thousands) for at in range(0, 1000, 4)]
+        value = random.randbytes(20_000)
+
+        for batch in range(3 * thousands):
+            if batch % 20 == 0:
+                client("TOUCH", *used)
+            keys = [f"large:{batch}:{at}" for at in range(20)]
+            self.assertEqual(refusals(client.all(command for key in keys for command in write(key, value))), set())
+            self.assertLessEqual(set(client.all(("STRLEN", key) for key in keys)), {len(value), 0}, "a write has run twice")
+
+    def test_no_client_waits_for_the_compactor_outside_a_container(self):
+        (node,) = self.start(1, "--maxmemory 64mb --threads 1")
+        self.grow_values(node.client(), 60, lambda key, value: [("SET", key, value)])
+
+        wait_for("the gaps are closed", lambda: node.info("allocator_frag_bytes") < 6 * MIB)
+        self.assertGreater(node.info("active_defrag_hits"), 0)
+        self.assertEqual(node.info("wait_memory_limit_milliseconds"), 0)
+
+    def test_writes_of_each_kind_wait_near_the_limit_of_the_container(self):
+        kinds = [
+            lambda key, value: [("APPEND", key, value)],
+            lambda key, value: [["MULTI"], ("APPEND", key, value), ["EXEC"]],
+            lambda key, value: [("EVAL", "return redis.call('APPEND', KEYS[1], ARGV[1])", 1, key, value)],
+        ]
+        (owner,) = self.start(1, "--maxmemory 64mb --replicas 0", launcher=lambda: self.container(100))
+        self.cluster.flags = ["--weight", "0", "--replicas", "0"]
+
+        for entry in self.cluster.add():
+            for write in kinds:
+                entry.client()("FLUSHALL")
+                before = owner.info("wait_memory_limit_milliseconds")
+                self.grow_values(entry.client(), 55, write)
+                self.assertGreater(owner.info("wait_memory_limit_milliseconds"), before)
+
+    def test_work_of_the_compactor_follows_the_writes_on_owners_and_replicas(self):
+        nodes = self.start(2, "--maxmemory 24mb")
+        client = nodes[0].client()
+
+        def at_the_compactors_pace(thousands):
+            for thousand in thousands:
+                yield thousand
+                client("WAIT", 1, 5000)
+                wait_for("they are compressed", lambda: not any(node.info("compression_behind") for node in nodes))
+
+        def write(thousands):
+            client.fill("user", at_the_compactors_pace(thousands), record)
+            return sum(node.info("compaction_visited_entries") for node in nodes)
+
+        before = write(range(100))
+        visits_per_write = (write(range(100, 130)) - before) / 30_000 / len(nodes)
+        print(f"[{visits_per_write:.2f} visits] ", end="", file=sys.stderr)
+        self.assertGreater(self.evicted(), 20_000)
+        self.assertLess(visits_per_write, 4)
+        for node in nodes:
+            self.assertGreater(node.info("compressed_values"), 0.95 * client("DBSIZE"))
+
+    def test_only_requests_use_up_a_cpu_quota_and_doctor_reports_that(self):
+        self.start(0, "--maxmemory 200mb --threads 2")
+        cgroup = self.cgroup("cpu")
+        (node,) = self.cluster.add(launcher=lambda: launcher_in(cgroup))
+        client = node.client()
+        client.fill("user", range(70), record)
+        set_quota = lambda cores: set_limit(cgroup, ["cpu.max", "cpu.cfs_quota_us"], int(cores * 100_000))
+        periods = lambda: [int(count) for count in re.findall(r"nr_(?:periods|throttled) (\d+)", (cgroup / "cpu.stat").read_text())]
+
+        set_quota(0.5)
+        compute = lambda: client("EVAL", "local start = os.clock() while os.clock() < start + 0.1 do end", 0)
+        wait_for("doctor reports it", lambda: compute() or "throttles this node" in node.doctor())
+
+        before = periods()
+        client("CONFIG", "SET", "maxmemory", "32mb")
+        wait_for("it has compressed", lambda: node.info("used_memory") < 32 * MIB)
+        self.assertEqual(client.all([["SAVE"], ["DBSIZE"]]), ["OK", 70_000])
+        elapsed, throttled = (now - then for now, then in zip(periods(), before))
+        print(f"[{throttled} of {elapsed} periods] ", end="", file=sys.stderr)
+        self.assertLess(throttled, 3 + elapsed / 5)
 
 
 class Memory(Case):
@@ -346,6 +445,16 @@ class KeptKeys(Case):
         client.fill("page", range(20, 40), ten_kilobytes)
         self.assertEqual([jobs("LLEN", f"queue:{at}") for at in range(3)], [5000] * 3)
         self.assertEqual(len(client("KEYS", "session:*")), 5000)
+
+    def test_many_small_kept_keys_do_not_slow_the_eviction_of_a_few_large_values(self):
+        (node,) = self.start(1, "--maxmemory 64mb --threads 1 --keep session:")
+        client = node.client()
+        client.fill("session", range(100), lambda _: "value")
+        with self.harmless(node, may_evict=True, prefix="session"):
+            client.fill("page", range(10), ten_kilobytes)
+        self.assertGreater(self.evicted(), 3000)
+        # A search through the kept keys for each eviction takes half a minute.
+        self.assertLess(node.info("used_cpu_user"), 5)
 
     def test_kept_keys_fill_half_and_the_cache_and_pops_go_on(self):
         (node,) = self.start(1, "--maxmemory 64mb")

@@ -115,8 +115,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     if settings.process.is_daemon && daemonize(&settings)? {
         return Ok(());
     }
-    // Start without huge pages. With a huge page for each arena, an empty node would need 11 MB more.
-    let starts_small = os::allow_huge_pages(false);
+    os::disable_huge_pages();
     thread::Builder::new().name("log".to_owned()).spawn(logging::install(&settings)?)?;
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
@@ -127,7 +126,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     let node = running.node().clone();
     let keys = env::var(MERGED_KEYS_ENV_VAR).ok().and_then(|keys| keys.parse().ok()).unwrap_or(0);
     report_merge(&node, keys);
-    node.memory.manage_process_memory(starts_small, &allocator::Jemalloc);
+    node.memory.manage_process_memory(&allocator::Jemalloc);
     signals.runtime.spawn(systemd::report(node.clone()));
     signals.runtime.spawn(reload_config_on_signal(hangup, node.clone(), settings, started_in.clone()));
     let stopped = node.clone();

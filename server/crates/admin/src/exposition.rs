@@ -25,7 +25,7 @@ impl MetricsWriter {
         name: &str,
         help: &str,
         label: &'a str,
-        values: impl IntoIterator<Item = (&'a str, u64)>,
+        values: impl IntoIterator<Item = (&'a str, impl Display)>,
     ) -> fmt::Result {
         let samples = values.into_iter().map(|(of, value)| ([(label, of)], value));
         self.family(&format!("{name}_total"), help, "counter", samples)

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use rondache_advice::{Advice, Scenario};
 use rondache_config::shield::show_prefix;
-use rondache_node::{Node, report::stats::WorkerStats};
+use rondache_node::{Node, report::stats::WorkerStats, state::waits::WaitCause};
 use rondache_request::table;
 use rondache_status::{ClusterStatus, survey::RecentTraffic};
 use rondache_store::shield::{rules::Rule, tally::Report};
@@ -58,6 +58,12 @@ fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
         "cpu_seconds",
         "Processor time.",
         os::user_and_system_cpu_time().iter().sum::<Duration>().as_secs_f64(),
+    )?;
+    out.counters(
+        "wait_seconds",
+        "The time in which requests have waited for background work, or for the container's CPU quota.",
+        "cause",
+        WaitCause::ALL.map(|cause| (cause.name(), node.wait_time(cause).as_secs_f64())),
     )?;
     node.tls.expiry_s().map_or(Ok(()), |expiry_s| {
         out.gauge("tls_certificate_expiry_timestamp_seconds", "When the first certificate of the chain ends.", expiry_s)

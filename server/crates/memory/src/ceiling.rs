@@ -11,6 +11,11 @@
 //! The threads that write measure this themselves, after every [`MEASURE_INTERVAL_BYTES`]. A replica cannot evict its
 //! owner's keys. If the process has used up half of the reserve above the ceiling, it drops the slots whose effects
 //! need memory.
+//!
+//! Evictions free few pages, so a cap alone would evict most keys. Above the ceiling, writes are therefore slowed while
+//! the compactor frees pages. Each attempt of a write is deferred by chance, and more likely if it is large, as in random
+//! early detection (Floyd and Jacobson, 1993). That needs no state, so it works alike for a client's own requests and for
+//! remote ones, and a heavy writer cannot starve a light one.
 
 use std::sync::{
     OnceLock,
@@ -27,6 +32,9 @@ const CONTAINER_TO_RESERVE_RATIO: u64 = 16;
 const RESERVE_BYTES_MIN: u64 = 40 * 1024 * 1024;
 /// Resident memory is measured again after this many bytes were written.
 const MEASURE_INTERVAL_BYTES: u64 = 1024 * 1024;
+/// A slowed write is deferred once for this many of its bytes on average, and at most this often on average.
+const BYTES_PER_DEFERRAL: usize = 16 * 1024;
+const MEAN_DEFERRALS_MAX: usize = 8;
 
 /// The ceiling for resident memory, and the growth since the last measurement.
 #[derive(Debug, Default)]
@@ -34,6 +42,7 @@ pub(super) struct RssCeiling {
     /// The ceiling for resident memory, and the reserve between it and the container's limit, in bytes. Not set outside
     /// a container, or if the node is embedded in another program.
     bytes_and_reserve: OnceLock<(u64, u64)>,
+    is_exceeded: AtomicBool,
     is_near_oom_kill: AtomicBool,
     /// The keys' memory when resident memory was last measured. `written_bytes` counts the bytes written since.
     key_bytes_at_last_measurement: AtomicU64,
@@ -65,23 +74,27 @@ impl Memory {
             && (ceiling.written_bytes.fetch_add(bytes, Relaxed) + bytes >= MEASURE_INTERVAL_BYTES || has_grown())
         {
             self.limit.lock().shrink_expired_bonus(ceiling.written_bytes.swap(0, Relaxed) / 2);
-            self.compaction.thread.get().inspect(|thread| thread.unpark());
+            self.compaction.wake();
             self.update_cap_from_rss();
         }
     }
 
     /// Called when a buffer was resized. A large buffer leaves free pages that the allocator cannot always reuse. Near
-    /// the ceiling this returns those pages to the system at once, and turns huge pages off.
+    /// the ceiling this returns those pages to the system at once.
     #[inline]
     pub(super) fn on_buffer_resized(&self, before: usize, now: usize) {
         if before.abs_diff(now) as u64 >= MEASURE_INTERVAL_BYTES
-            && let Some((allocator, (ceiling, reserve))) =
-                self.allocator.get().zip(self.ceiling.bytes_and_reserve.get())
-            && os::private_bytes().is_some_and(|resident| resident > ceiling - reserve)
+            && let Some(allocator) = self.allocator.get()
+            && self.is_near_ceiling()
         {
-            self.forbid_huge_pages();
             allocator.return_free_pages(true);
         }
+    }
+
+    /// Measures whether the process is above its ceiling, or less than one reserve below it.
+    pub(super) fn is_near_ceiling(&self) -> bool {
+        let Some((ceiling, reserve)) = self.ceiling.bytes_and_reserve.get() else { return false };
+        os::private_bytes().is_some_and(|resident| resident > ceiling - reserve)
     }
 
     /// Whether the process can grow by `bytes` now. Always `true` without a container or without `maxmemory`.
@@ -94,6 +107,23 @@ impl Memory {
         fits() || self.allocator.get().inspect(|allocator| allocator.return_free_pages(true)).is_some() && fits()
     }
 
+    /// Whether the process is above its ceiling, and defragmentation is about to end that.
+    #[inline]
+    pub fn slows_writes(&self) -> bool {
+        self.ceiling.is_exceeded.load(Relaxed) && self.compaction.is_defragmenting() && self.is_limited()
+    }
+
+    /// Draws whether a write of `len` bytes has to be tried again later. Call it only if [`Memory::slows_writes`].
+    #[cold]
+    pub fn defers_write(&self, len: usize, rng: &mut fastrand::Rng) -> bool {
+        let len = len.min(MEAN_DEFERRALS_MAX * BYTES_PER_DEFERRAL);
+        let is_deferred = rng.usize(..len + BYTES_PER_DEFERRAL) < len;
+        if is_deferred {
+            self.waits.container_limit.count_deferral();
+        }
+        is_deferred
+    }
+
     /// Whether the process is so close to its container's memory limit that replicated writes must not add data.
     #[inline]
     pub fn is_near_oom_kill(&self) -> bool {
@@ -101,7 +131,7 @@ impl Memory {
     }
 
     /// Measures resident memory, and updates `is_near_oom_kill` and the cap on the keys' memory. A lower cap applies at
-    /// once. If resident memory is above the ceiling, first turns huge pages off and returns free pages to the system.
+    /// once. If resident memory is above the ceiling, first returns free pages to the system.
     pub(super) fn update_cap_from_rss(&self) {
         let Some(&(ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
             return;
@@ -110,18 +140,19 @@ impl Memory {
         let Some(mut limit) = self.limit.try_lock() else { return };
         let Some(mut resident) = os::private_bytes() else { return };
         if let Some(allocator) = self.allocator.get().filter(|_| resident > ceiling) {
-            // Turn huge pages off, because a partly used one counts as resident in full.
-            self.forbid_huge_pages();
             allocator.return_free_pages(true);
             resident = os::private_bytes().unwrap_or(resident);
         }
+        self.ceiling.is_exceeded.store(resident > ceiling, Relaxed);
         self.ceiling.is_near_oom_kill.store(resident > ceiling + reserve / 2, Relaxed);
         let held = self.current_usage();
         self.ceiling.key_bytes_at_last_measurement.store(held.dataset_bytes(), Relaxed);
         // A buffer that changes hands is counted twice for a moment, so the keys may have anything between these two
         // amounts. A cap from the lower one would outlast that moment, and evict as much as the buffer holds.
         let used = self.limit_bytes.load(Relaxed).clamp(held.dataset_bytes(), held.total);
-        let cap = (used + ceiling).saturating_sub(resident).max(ceiling / CONTAINER_TO_RESERVE_RATIO);
+        // Evict nothing yet for memory that is about to be free. Slowed writes may use a part of the reserve meanwhile.
+        let advance = if self.compaction.closes_large_gaps.load(Relaxed) { reserve / 4 } else { 0 };
+        let cap = (used + ceiling + advance).saturating_sub(resident).max(ceiling / CONTAINER_TO_RESERVE_RATIO);
         limit.set_container_cap(cap);
         let in_force = self.limit_bytes.load(Relaxed).max(limit.bytes());
         self.limit_bytes.store(if limit.bytes() == 0 { 0 } else { in_force.min(cap) }, Relaxed);

@@ -6,7 +6,7 @@
 //!
 //! Kept keys are compressed before any is refused: a write that does not fit waits while their compression gains.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use rondache_config::settings::{EvictionPolicy, Settings};
@@ -45,8 +45,13 @@ pub(super) struct KeptKeysUsage {
     /// When the kept keys last had room or their compression last gained, and what it had saved by then.
     gained_at_ms: AtomicU64,
     saved_bytes: AtomicU64,
-    /// Whether a write has waited since the compactor last chose a task.
-    pub(super) has_waiting_write: AtomicBool,
+}
+
+impl KeptKeysUsage {
+    /// Lets the scan catch up with `bytes` that compression has saved.
+    pub(super) fn note_compressed(&self, bytes: u64) {
+        self.unscanned_bytes.fetch_add(bytes, Relaxed);
+    }
 }
 
 fn exceeds_kept_keys_limit(settings: &Settings, bytes: u64) -> bool {
@@ -77,7 +82,10 @@ impl Memory {
             && spec.group != Group::List
             && self.are_kept_keys_full(settings)
             && clock::boot_ms() < self.kept.gained_at_ms.load(Relaxed) + COMPRESSION_PATIENCE_MS;
-        self.kept.has_waiting_write.fetch_or(waits, Relaxed);
+        if waits {
+            self.compaction.urge();
+            self.waits.kept_keys.count_deferral();
+        }
         waits
     }
 
@@ -134,16 +142,11 @@ impl Memory {
         }
     }
 
-    /// Lets the scan catch up with `bytes` that compression has saved.
-    pub fn note_compressed(&self, bytes: u64) {
-        self.kept.unscanned_bytes.fetch_add(bytes, Relaxed);
-    }
-
     /// Advances the scan that measures the memory of kept (never evicted) keys. The number of steps is proportional to
     /// the bytes recently written to them, and at least `steps_min`. Does nothing while another thread scans.
     #[inline(never)]
     pub fn advance_kept_keys_scan(&self, store: &Store, settings: &Settings, steps_min: u64) {
-        let KeptKeysUsage { tally, bytes, unscanned_bytes, gained_at_ms, saved_bytes, .. } = &self.kept;
+        let KeptKeysUsage { tally, bytes, unscanned_bytes, gained_at_ms, saved_bytes } = &self.kept;
         let Some(mut tally) = tally.try_lock() else { return };
         if settings.keep.is_empty() || settings.maxmemory_bytes == 0 {
             *tally = KeptKeysMeter::default();

@@ -8,8 +8,10 @@
 //! | `kept` | limits the keys that are never evicted |
 //! | `ceiling` | keeps the process below its container's limit |
 //! | `pressure` | divides eviction between the node's own keys and its replicas |
-//! | `compaction` | when strings are compressed and blocks are moved, and at what pace |
+//! | `compaction` | when strings are compressed |
+//! | `defrag` | when blocks are moved |
 //! | `freeing` | frees flushed keys and large collections in the background |
+//! | `waits` | how long writes have waited for any of this |
 //!
 //! A write makes room for itself: it evicts keys until the node is within its limit. If the limit fell by a large
 //! amount, the next write would have to evict very many keys. So the limit falls in small steps, and after each step
@@ -18,11 +20,13 @@
 pub mod budget;
 mod ceiling;
 pub mod compaction;
+mod defrag;
 mod freeing;
 mod kept;
 mod limit;
 mod meters;
 pub mod pressure;
+pub mod waits;
 
 use std::sync::{
     OnceLock,
@@ -72,9 +76,6 @@ const LOWERED_MAXMEMORY_GRACE_TICKS: u64 = 100;
 /// compressed yet.
 const UNCOMPRESSED_ALLOWANCE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Huge pages are enabled when the node uses this much memory. On a smaller node they would only add resident memory.
-const HUGE_PAGES_FROM_BYTES: u64 = 64 * 1024 * 1024;
-
 /// The allocator of a process that belongs to one node.
 pub trait Allocator: DefragHints + Sync + std::fmt::Debug {
     /// Returns free pages to the system: those that have been free for a moment, or all.
@@ -108,12 +109,12 @@ pub struct Memory {
     eviction_progress: AtomicU64,
     /// The highest measured use, for INFO.
     peak_bytes: AtomicU64,
-    /// Huge pages are enabled once the node uses this much memory. 0: never. `u64::MAX`: they are enabled.
-    huge_pages_from_bytes: AtomicU64,
     /// The process's allocator. Not set if the node is embedded in another program.
     allocator: OnceLock<&'static dyn Allocator>,
     /// The state of compression and defragmentation.
     pub compaction: CompactionStatus,
+    /// The waits of writes for background work.
+    pub waits: waits::WriteWaits,
 }
 
 impl Memory {
@@ -252,7 +253,7 @@ impl Memory {
                 self.eviction_progress.fetch_add(1, Relaxed);
                 self.raise_limit_to_defer_eviction();
             }
-            if self.freeing.await_progress() {
+            if self.await_freeing() {
                 continue;
             }
             let has_failed = !self.evict_with_backoff(ks, settings, rng);
@@ -310,39 +311,16 @@ impl Memory {
         self.limit_bytes.store(limit.bytes(), Relaxed);
     }
 
-    /// Called if the process belongs to this node alone, so that the node may manage its pages. `awaits_huge_pages`:
-    /// huge pages are disabled, and are to be enabled when they are useful.
-    pub fn manage_process_memory(&self, awaits_huge_pages: bool, allocator: &'static dyn Allocator) {
+    /// Called if the process belongs to this node alone, so that the node may manage its pages.
+    pub fn manage_process_memory(&self, allocator: &'static dyn Allocator) {
         os::container_memory_limit_bytes().into_iter().for_each(|bytes| self.ceiling.init_from_container_limit(bytes));
-        self.huge_pages_from_bytes.store(if awaits_huge_pages { HUGE_PAGES_FROM_BYTES } else { 0 }, Relaxed);
         self.allocator.get_or_init(|| allocator);
-    }
-
-    fn forbid_huge_pages(&self) {
-        self.huge_pages_from_bytes.store(0, Relaxed);
-        os::allow_huge_pages(false);
-    }
-
-    /// Turns huge pages off until the node uses `bytes`. The kernel would make freed pages resident again to form them.
-    fn suspend_huge_pages_until(&self, bytes: u64) {
-        if self
-            .huge_pages_from_bytes
-            .compare_exchange(u64::MAX, bytes.max(HUGE_PAGES_FROM_BYTES), Relaxed, Relaxed)
-            .is_ok()
-        {
-            os::allow_huge_pages(false);
-        }
     }
 
     /// Measures the used and the resident memory. Called every 100 ms, unless the node is idle.
     pub fn tick(&self) {
         let held = self.current_usage();
         self.peak_bytes.fetch_max(held.total, Relaxed);
-        let enable = |from| (1..=held.total).contains(&from).then_some(u64::MAX);
-        if self.huge_pages_from_bytes.fetch_update(Relaxed, Relaxed, enable).is_ok() {
-            // Best effort: the node also works without huge pages.
-            os::allow_huge_pages(true);
-        }
         if let Some(allocator) = self.allocator.get() {
             allocator.return_free_pages(false);
         }
@@ -351,7 +329,7 @@ impl Memory {
         let Some(gap_bytes) = self.is_limited().then(fragmented_bytes).flatten() else { return };
         let mut limit = self.limit.lock();
         limit.tick_rebalance_bonus(held.dataset_bytes() + 2 * pressure::eviction_margin_bytes(held.dataset_bytes()));
-        limit.record_resident(held.dataset_bytes() + gap_bytes);
+        limit.record_resident(held.dataset_bytes() + gap_bytes, self.compaction.is_defragmenting());
         // Only raise the effective limit here. `lower_limit_one_step` lowers it, in small steps.
         self.limit_bytes.fetch_max(limit.bytes(), Relaxed);
     }
@@ -390,9 +368,11 @@ impl Memory {
         }
     }
 
-    /// Lowers the effective limit by the room that compression has made. As long as compression makes progress, no key
-    /// is evicted for a lower `maxmemory`.
-    fn lower_limit_after_compression(&self) {
+    /// Records that compression has saved `bytes`, and lowers a raised limit by the room that it has made. As long as
+    /// compression makes progress, no key is evicted for a lower `maxmemory`.
+    pub fn note_compressed(&self, bytes: u64) {
+        self.kept.note_compressed(bytes);
+
         let limit = self.limit.lock();
         let now = self.limit_bytes.load(Relaxed);
         let margin = if self.pressure.has_incoming_streams() { 2 * pressure::eviction_margin_bytes(now) } else { 0 };

@@ -2,8 +2,8 @@
 //!
 //! The memory that the threads have allocated is known exactly, but the process uses more: a page stays resident as
 //! long as any block in it is in use, and after evictions many pages are half empty. Usually new entries fill the gaps.
-//! Where they do not, for example because values become larger, the compactor closes them, and the limit leaves it a
-//! reserve meanwhile. For gaps that it cannot close, the limit is lowered by the excess.
+//! Where they do not, for example because values become larger, the compactor closes them. For gaps that it cannot
+//! close, the limit is lowered by the excess.
 //!
 //! ```text
 //! resident   = allocated + gaps
@@ -19,12 +19,10 @@
 //! blocks. A *bonus* raises the limit for that time. Afterwards the unused part of the bonus is removed at once, and
 //! the rest as writes arrive. So a membership change alone evicts nothing.
 
-/// Resident memory up to this percentage of `maxmemory` is *tolerated*: it does not lower the effective limit.
-const TOLERATED_RSS_PERCENT: u64 = 103;
+use super::defrag::{START_GAP_PERCENT, UNAVOIDABLE_GAP_BYTES};
 
-/// This many resident bytes are tolerated in addition, because each size class of the allocator has one or two partly
-/// filled pages.
-const TOLERATED_EXTRA_RSS_BYTES: u64 = 2 * 1024 * 1024;
+/// Resident memory up to this percentage of `maxmemory` is *tolerated*: it does not lower the effective limit.
+const TOLERATED_RSS_PERCENT: u64 = 100 + START_GAP_PERCENT;
 
 /// Up to this many bytes of an empty node's memory do not count against a small `maxmemory`.
 const EXEMPT_BASELINE_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -37,10 +35,6 @@ const LIMIT_FLOOR_PERCENT: u64 = 70;
 
 /// The amount by which resident memory exceeds its tolerated size is averaged over about this many measurements.
 const SMOOTHING_TICKS: u64 = 16;
-
-/// To give defragmentation room, the limit is lowered by `maxmemory` divided by this, for `DEFRAG_RESERVE_TICKS` ticks.
-const DEFRAG_RESERVE_DIVISOR: u64 = 32;
-const DEFRAG_RESERVE_TICKS: u32 = 100;
 
 /// The limit is raised by this much when members join or leave, because comparing and copying slots needs memory. The
 /// raise lasts for `REBALANCE_BONUS_TICKS` ticks after the last change of a slot.
@@ -57,7 +51,6 @@ pub(super) struct Limit {
     resident_bytes: u64,
     tolerated_bytes: u64,
     excess_bytes: u64,
-    reserve_ticks: u32,
     /// Whether the node is still evicting for a lowered `maxmemory`. Meanwhile the limit is not raised for rebalancing,
     /// because keys that should be evicted would occupy the extra memory.
     is_lowering_limit: bool,
@@ -87,22 +80,16 @@ impl Limit {
         }
     }
 
-    /// Updates the moving average of resident memory beyond the tolerated size, and counts down how long memory stays
-    /// reserved for defragmentation. Called once per tick.
-    pub(super) fn record_resident(&mut self, resident_bytes: u64) {
+    /// Updates the moving average of resident memory beyond the tolerated size. Called once per tick. The average
+    /// does not grow for gaps that are being closed, however slowly.
+    pub(super) fn record_resident(&mut self, resident_bytes: u64, is_defragmenting: bool) {
         self.resident_bytes = resident_bytes;
-        self.reserve_ticks = self.reserve_ticks.saturating_sub(1);
         // When resident memory falls, lower the tolerated size with it. Leave 1/32 for small fluctuations.
         let lowered = self.tolerated_bytes.min(resident_bytes + resident_bytes / 32);
         self.tolerated_bytes = lowered.max(self.tolerated_bytes_min());
         let excess = resident_bytes.saturating_sub(self.tolerated_bytes);
+        let excess = if is_defragmenting { excess.min(self.excess_bytes) } else { excess };
         self.excess_bytes = (self.excess_bytes * (SMOOTHING_TICKS - 1) + excess) / SMOOTHING_TICKS;
-    }
-
-    /// Lowers the limit for `DEFRAG_RESERVE_TICKS` ticks to give defragmentation room. Called while the process grows
-    /// faster than it is defragmented.
-    pub(super) fn hold_defrag_reserve(&mut self) {
-        self.reserve_ticks = DEFRAG_RESERVE_TICKS;
     }
 
     /// Raises the limit by `REBALANCE_BONUS_BYTES` if the node is more than three quarters full, unless it is still
@@ -124,9 +111,9 @@ impl Limit {
         }
     }
 
-    /// Whether the limit is temporarily raised for rebalancing, or lowered for defragmentation.
+    /// Whether the limit is temporarily raised for rebalancing.
     pub(super) fn has_timed_adjustment(&self) -> bool {
-        self.bonus_ticks > 0 || self.reserve_ticks > 0
+        self.bonus_ticks > 0
     }
 
     /// Counts down how long the limit stays raised for rebalancing. Afterwards, takes back the unused extra memory.
@@ -165,8 +152,7 @@ impl Limit {
             return 0;
         }
         let least = self.maxmemory_bytes / 100 * LIMIT_FLOOR_PERCENT;
-        let reserve_bytes = if self.reserve_ticks > 0 { self.maxmemory_bytes / DEFRAG_RESERVE_DIVISOR } else { 0 };
-        self.maxmemory_bytes.saturating_sub(reserve_bytes.max(2 * self.excess_bytes)).max(least)
+        self.maxmemory_bytes.saturating_sub(2 * self.excess_bytes).max(least)
             + self.exempt_baseline_bytes(self.maxmemory_bytes)
             + self.bonus_bytes
     }
@@ -187,10 +173,7 @@ impl Limit {
 
     /// The amount of resident memory up to which the limit is never lowered for fragmentation.
     fn tolerated_bytes_min(&self) -> u64 {
-        self.maxmemory_bytes / 100 * TOLERATED_RSS_PERCENT
-            + self.empty_bytes
-            + self.bonus_bytes
-            + TOLERATED_EXTRA_RSS_BYTES
+        self.maxmemory_bytes / 100 * TOLERATED_RSS_PERCENT + self.empty_bytes + self.bonus_bytes + UNAVOIDABLE_GAP_BYTES
     }
 }
 
@@ -211,7 +194,7 @@ mod tests {
     fn usual_fragmentation_leaves_the_limit_alone() {
         let mut limit = limit(100 * MIB);
         for resident in [20, 60, 100, 108, 109, 107] {
-            limit.record_resident(resident * MIB);
+            limit.record_resident(resident * MIB, false);
             assert_eq!(limit.bytes(), 100 * MIB);
         }
     }
@@ -219,15 +202,15 @@ mod tests {
     #[test]
     fn a_lower_maxmemory_asks_for_no_more_than_the_difference() {
         let mut limit = limit(100 * MIB);
-        limit.record_resident(110 * MIB);
+        limit.record_resident(110 * MIB, false);
         limit.set_maxmemory(50 * MIB);
         // Evictions free few pages at first. New entries fill the gaps, and older pages become empty.
         for resident in (60..=110).rev() {
-            limit.record_resident(resident * MIB);
+            limit.record_resident(resident * MIB, false);
             assert_eq!(limit.bytes(), 50 * MIB);
         }
         // Memory that was returned to the system is not tolerated again.
-        (0..100).for_each(|_| limit.record_resident(70 * MIB));
+        (0..100).for_each(|_| limit.record_resident(70 * MIB, false));
         assert!(limit.bytes() < 45 * MIB);
     }
 
@@ -248,14 +231,21 @@ mod tests {
     fn excess_lowers_the_limit_slowly_and_within_bounds() {
         let mut limit = limit(100 * MIB);
         // 10 MiB more than tolerated.
-        limit.record_resident(119 * MIB);
+        limit.record_resident(120 * MIB, false);
         assert!((98 * MIB..100 * MIB).contains(&limit.bytes()));
-        (0..200).for_each(|_| limit.record_resident(119 * MIB));
+        (0..200).for_each(|_| limit.record_resident(120 * MIB, false));
         assert!((79 * MIB..82 * MIB).contains(&limit.bytes()), "{}", limit.bytes());
-        (0..200).for_each(|_| limit.record_resident(500 * MIB));
+        (0..200).for_each(|_| limit.record_resident(500 * MIB, false));
         assert_eq!(limit.bytes(), 70 * MIB);
-        (0..500).for_each(|_| limit.record_resident(100 * MIB));
+        (0..500).for_each(|_| limit.record_resident(100 * MIB, false));
         assert!(limit.bytes() > 99 * MIB);
+    }
+
+    #[test]
+    fn gaps_that_are_being_closed_cost_no_keys() {
+        let mut limit = limit(100 * MIB);
+        (0..200).for_each(|_| limit.record_resident(200 * MIB, true));
+        assert_eq!(limit.bytes(), 100 * MIB);
     }
 
     #[test]
@@ -266,7 +256,7 @@ mod tests {
     #[test]
     fn without_maxmemory_there_is_no_limit() {
         let mut limit = limit(0);
-        limit.record_resident(1000 * MIB);
+        limit.record_resident(1000 * MIB, false);
         assert_eq!(limit.bytes(), 0);
     }
 }

@@ -82,6 +82,8 @@ pub struct Store {
     records_effects: AtomicBool,
     /// Whether a script holds shards for too long.
     is_overdue: AtomicBool,
+    /// How often a thread has waited a whole [`BUSY_CHECK_INTERVAL`] for a command's shard.
+    long_shard_waits: AtomicU64,
     stand_in: OnceLock<fn()>,
     /// Whether any client has used FETCH.
     has_tokens: AtomicBool,
@@ -112,6 +114,7 @@ impl Store {
             disposer: OnceLock::new(),
             records_effects: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
+            long_shard_waits: AtomicU64::new(0),
             stand_in: OnceLock::new(),
             has_tokens: AtomicBool::new(false),
             ended_holders: Default::default(),
@@ -242,6 +245,12 @@ impl Store {
     /// This node's share of a cluster-wide limit. 0 (no limit) stays 0.
     pub(crate) fn local_share_of_limit(&self, limit: u32) -> u32 {
         limit.div_ceil(self.owner_count())
+    }
+
+    /// The time that commands have waited for locked shards. Each wait is rounded down to a multiple of 10 ms.
+    #[must_use]
+    pub fn shard_wait_time(&self) -> std::time::Duration {
+        BUSY_CHECK_INTERVAL.mul_f64(self.long_shard_waits.load(Ordering::Relaxed) as f64)
     }
 
     /// Locks a shard. `None` if it is still locked at `deadline`.

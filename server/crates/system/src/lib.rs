@@ -6,5 +6,6 @@ pub mod disk;
 pub mod limits;
 pub mod log_limit;
 pub mod os;
+pub mod quota;
 pub mod secret;
 pub mod socket;

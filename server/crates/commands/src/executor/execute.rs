@@ -350,6 +350,9 @@ impl<'e, 's> Executor<'e, 's> {
             && self.node.memory.is_limited()
             && may_grow()
         {
+            if self.node.memory.slows_writes() && self.waits_for_defragmentation([(spec, &planned.args)]) {
+                return Ok(Some(self.defer_command(spec, planned, out.len(), out)));
+            }
             let has_room = self.make_room();
             if spec.flags.contains(Flags::DENYOOM) {
                 has_room.then_some(()).ok_or(CommandError::OutOfMemory)?;
@@ -387,6 +390,22 @@ impl<'e, 's> Executor<'e, 's> {
                 .map(Outcome::lacking_replicas));
         }
         Ok(None)
+    }
+
+    /// Draws whether a command or a transaction is deferred near the container's memory limit. Only commands that may
+    /// add data to keys count.
+    #[cold]
+    pub(super) fn waits_for_defragmentation<'a>(
+        &mut self,
+        commands: impl IntoIterator<Item = (&'static CommandSpec, &'a Args<'a>)>,
+    ) -> bool {
+        let adds_data = |&(spec, args): &(&'static CommandSpec, &Args<'_>)| {
+            spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS)
+                && !spec.flags.intersects(Flags::READONLY | Flags::BLOCKING)
+                && first_slot_of(self.ks.database(), spec, args, &HashedKeys::default()).is_some()
+        };
+        let len = commands.into_iter().filter(adds_data).map(|(_, args)| args.encoded_len()).sum();
+        self.node.memory.defers_write(len, &mut self.scratch.rng)
     }
 
     /// Checks a write or a script against the share of the kept keys. Returns whether it waits for their compression.

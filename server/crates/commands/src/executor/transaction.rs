@@ -167,7 +167,11 @@ impl Executor<'_, '_> {
             self.reply_writer(session, out).null_array();
             return Ok(Outcome::Done);
         }
-        if !self.settings.keep.is_empty() && self.transaction_waits_for_kept_share(session.db, &commands)? {
+        let is_slowed = self.node.memory.slows_writes()
+            && self.waits_for_defragmentation(commands.iter().map(|queued| (queued.command.spec, &queued.args)));
+        if is_slowed
+            || !self.settings.keep.is_empty() && self.transaction_waits_for_kept_share(session.db, &commands)?
+        {
             if let Some(slot) = slot_of_first_single_slot_command(&commands).filter(|_| session.caller.is_node()) {
                 self.defer_later_requests_for_slot(ExecutionTarget::Unit(slot));
             }

@@ -13,6 +13,7 @@ pub(crate) mod sweep;
 pub mod timer;
 pub mod unacked;
 mod users;
+pub mod waits;
 
 use std::sync::{Arc, OnceLock};
 

@@ -11,7 +11,10 @@ use std::{
 
 use rondache_commands::executor::blocking::with_background_keyspace;
 use rondache_node::Node;
-use rondache_system::clock;
+use rondache_system::{
+    clock,
+    quota::{self, Priority},
+};
 
 /// How often the node measures its memory.
 const TICK: Duration = Duration::from_millis(100);
@@ -46,9 +49,11 @@ pub(super) async fn run(node: Arc<Node>) {
             && !node.pause.delays_writes(clock::unix_ms())
             && node.memory.lower_limit_one_step()
         {
+            let step_began = Instant::now();
             // Ignore a failure: if the policy finds nothing more to evict, clients' writes get OOM.
             with_background_keyspace(&node, |ks, settings, rng| node.memory.make_room(ks, settings, rng));
-            tokio::time::sleep(EVICTION_STEP_PAUSE).await;
+            let rest = quota::rest_after(step_began.elapsed(), Priority::Required);
+            tokio::time::sleep(rest.max(EVICTION_STEP_PAUSE)).await;
         }
     }
 }

@@ -17,7 +17,10 @@ use rondache_store::{
     expire::Sweeper,
     keyspace::{CommandContext, Keyspace, Options},
 };
-use rondache_system::clock;
+use rondache_system::{
+    clock,
+    quota::{self, Priority},
+};
 
 /// The interval between the starts of two rounds of the sweep for expired keys. A round visits all shards.
 const TICK: Duration = Duration::from_millis(100);
@@ -85,7 +88,8 @@ impl ExpiryRounds {
                 slice_len *= 2;
             }
             let is_worthwhile = slice.expired * 10 >= slice.visited;
-            tokio::time::sleep(if is_worthwhile { PAUSE_IF_MANY_EXPIRED } else { PAUSE_IF_FEW_EXPIRED }).await;
+            let pause = if is_worthwhile { PAUSE_IF_MANY_EXPIRED } else { PAUSE_IF_FEW_EXPIRED };
+            tokio::time::sleep(quota::rest_after(slice_len, Priority::Required).max(pause)).await;
         }
         if started.elapsed() > TICK {
             node.housekeeping.count_long_round();

@@ -17,13 +17,18 @@ use rondache_node::{Node, report::histogram::Distribution};
 use rondache_request::table;
 use rondache_status::survey::RecentTraffic;
 use rondache_store::sample::{self, Policy, SamplerInputs};
-use rondache_system::clock;
+use rondache_system::{
+    clock,
+    quota::{self, Priority},
+};
 use tokio::task::JoinSet;
 
 /// The time between two looks at the cluster's status.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of the points in the console's charts, and of the calls of `reconcile_sample_with_keys`.
 const CHART_INTERVAL: Duration = Duration::from_secs(5);
+/// While the CPU quota is used up, the sampled keys are scanned only this often. A scan takes a few milliseconds.
+const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// Starts the admin thread. It ends when the node shuts down.
 pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<thread::JoinHandle<()>> {
@@ -32,6 +37,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
         size: None,
         counters: Counters::of(&node),
         status_checked_at: Instant::now(),
+        scanned_at: Instant::now(),
         history: Arc::default(),
     };
     observer.tick(&node);
@@ -64,6 +70,7 @@ struct ConsoleStatsCollector {
     size: Option<(u64, EvictionPolicy, rondache_advice::ClusterShape)>,
     counters: Counters,
     status_checked_at: Instant,
+    scanned_at: Instant,
     history: Arc<History>,
 }
 
@@ -126,14 +133,25 @@ impl ConsoleStatsCollector {
         }
     }
 
+    /// Corrects the sample, and returns the coming peak of loads per second. `None`: requests need the CPU time.
+    fn scan_sampled_keys(&mut self, node: &Node, now_ms: u64) -> Option<u64> {
+        let has_cpu_time = quota::rest_after(Duration::ZERO, Priority::Optional).is_zero();
+        if !has_cpu_time && self.scanned_at.elapsed() < SCAN_INTERVAL_MAX {
+            return None;
+        }
+
+        self.scanned_at = Instant::now();
+        node.store.reconcile_sample_with_keys(now_ms);
+        Some(Forecast::peak_of_one_node(&node.expirations(), node.cluster_shape().nodes))
+    }
+
     fn update_console(&mut self, node: &Node, now_ms: u64) {
         let is_step = self.counters.at.elapsed() >= CHART_INTERVAL;
         let mut pulse = node.survey.pulse();
         if is_step {
             let before = std::mem::replace(&mut self.counters, Counters::of(node));
-            pulse = self.counters.traffic_since(&before);
-            node.store.reconcile_sample_with_keys(now_ms);
-            pulse.avalanche_loads_per_s = Forecast::peak_of_one_node(&node.expirations(), node.cluster_shape().nodes);
+            let avalanche_loads_per_s = self.scan_sampled_keys(node, now_ms).unwrap_or(pulse.avalanche_loads_per_s);
+            pulse = RecentTraffic { avalanche_loads_per_s, ..self.counters.traffic_since(&before) };
         }
         pulse.observed = node.collect_advice_stats();
         node.survey.publish_pulse(pulse);

@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use rondache_node::Node;
+use rondache_node::{
+    Node,
+    state::waits::{self, WaitCause, WaitMonitor},
+};
+use rondache_system::quota;
 use tokio::time::Instant;
 
 /// The time between two checks of the certificate files.
@@ -17,6 +21,19 @@ pub(crate) async fn watch_certificates(node: Arc<Node>) {
     while node.settings.load().needs_certificate() {
         ticks.tick().await;
         node.tls.reload_if_changed(|| node.settings.load());
+    }
+}
+
+/// Follows changes of the CPU quota, and reports waits from which clients suffer.
+pub(super) async fn watch_waits(node: Arc<Node>) {
+    quota::refresh();
+    let mut monitors = WaitCause::ALL.map(|cause| WaitMonitor::new(&node, cause));
+
+    let mut ticks = node.activity.ticks(waits::CHECK_INTERVAL);
+    loop {
+        ticks.tick().await;
+        quota::refresh();
+        monitors.iter_mut().for_each(|monitor| monitor.check(&node));
     }
 }
 

@@ -452,6 +452,7 @@ async fn run_control_tasks(node: Arc<Node>, catalog: Option<CatalogFile>) {
     tasks.spawn(periodic::watch_certificates(node.clone()));
     tasks.spawn(watch_secret_file(node.clone()));
     tasks.spawn(periodic::sample_rates(node.clone()));
+    tasks.spawn(periodic::watch_waits(node.clone()));
     tasks.spawn(topology_push::run(node.clone()));
     tasks.spawn(expiring::run(node.clone()));
     tasks.spawn(evicting::run(node.clone()));

@@ -14,7 +14,10 @@ use rondache_store::{
     SHARDS,
     replicate::{filling::FillStep, outgoing::Outgoing},
 };
-use rondache_system::clock;
+use rondache_system::{
+    clock,
+    quota::{self, Priority},
+};
 
 use super::{Replication, window::CongestionWindow};
 
@@ -284,12 +287,13 @@ impl Mover {
                 if step != Step::Idle {
                     replication.node.stay_awake();
                 }
+                let rest = quota::rest_after(began.elapsed(), Priority::Required);
                 match step {
                     Step::Sent => {
                         let commands_per_s = replication.node.rates.commands.load(Relaxed);
-                        thread::sleep(sleep_time_after_work(began.elapsed(), commands_per_s));
+                        thread::sleep(sleep_time_after_work(began.elapsed(), commands_per_s).max(rest));
                     }
-                    Step::Wait(ms) => thread::sleep(Duration::from_millis(ms).min(SLEEP_MAX)),
+                    Step::Wait(ms) => thread::sleep(Duration::from_millis(ms).min(SLEEP_MAX).max(rest)),
                     Step::Idle if replication.node.activity.park_if_idle() => {}
                     Step::Idle => replication.wait_for_queued_slot_copy(Duration::from_millis(CHECK_INTERVAL_MS)),
                 }

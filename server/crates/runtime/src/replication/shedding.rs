@@ -46,7 +46,7 @@ impl EvictionRequester {
             });
         }
         let demand = self.demand.borrow_and_update();
-        let is_behind = node.memory.is_compression_behind();
+        let is_behind = node.memory.is_compression_behind(&node.store);
         if std::mem::replace(&mut self.was_behind, is_behind) != is_behind || demand.has_changed() {
             let share = demand.shares - std::mem::replace(&mut self.sent_shares, demand.shares);
             put_ack(

@@ -17,9 +17,10 @@ use std::{
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 
+use hashbrown::HashSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::train::train;
+use super::{train::train, written::KeyHandle};
 use crate::compressed::{Context, Dictionary, Encoder, Totals};
 
 /// The approximate memory that a family with a dictionary needs. For families see `FamilyId`.
@@ -48,6 +49,10 @@ const IMPROVED_SIZE_PERCENT_MAX: usize = 92;
 /// A family is sampled for retraining when its compressed strings exceed their expected size by this many bytes in
 /// total.
 const EXCESS_BYTES_BEFORE_RETRAIN: usize = 128 * 1024;
+/// If fewer than one in this many strings of a family shrink, only one in this many is tried.
+const PROBE_ONE_IN: u16 = 16;
+/// That begins after this many failures in a row.
+const FAILURES_BEFORE_PROBING: u16 = 128;
 /// The shortest and the longest pause before a family's dictionary is trained again.
 const RETRAIN_BACKOFF_MS: Range<u64> = 250..32_000;
 /// A dictionary that no string uses is dropped once this time has passed since its family's last training.
@@ -87,11 +92,18 @@ struct CompressionFamily {
     /// retraining. A string that compresses better lowers the sum, but never below zero, so that earlier good results
     /// cannot hide a decline (Page's CUSUM, 1954).
     excess_bytes: usize,
+    /// Rises by one for a string that has not shrunk enough, and falls by [`PROBE_ONE_IN`] for one that has.
+    failures: u16,
     trained_ms: u64,
     pause_ms: u64,
 }
 
 impl CompressionFamily {
+    fn is_worth_trying(&self, key: KeyHandle) -> bool {
+        self.encoder.is_some()
+            && (self.failures < FAILURES_BEFORE_PROBING || key.hash.is_multiple_of(PROBE_ONE_IN.into()))
+    }
+
     fn wants_sample(&self, now_ms: u64) -> bool {
         (self.encoder.is_none() || self.excess_bytes > EXCESS_BYTES_BEFORE_RETRAIN)
             && now_ms >= self.trained_ms + self.pause_ms
@@ -104,6 +116,17 @@ impl CompressionFamily {
 struct TrainingSample {
     bytes: Vec<u8>,
     pieces: Vec<(FamilyId, Range<usize>)>,
+    /// The keys of the sampled strings, which stay plain until the training.
+    keys: HashSet<KeyHandle>,
+    /// The whole length of these strings.
+    waiting_bytes: u64,
+}
+
+/// The result of a training.
+pub(super) struct Training {
+    pub(super) has_new_dictionary: bool,
+    /// The keys that have waited for the training.
+    pub(super) sampled_keys: HashSet<KeyHandle>,
 }
 
 /// What the compactor does with an uncompressed string.
@@ -131,10 +154,14 @@ impl CompressionFamilies {
         if self.families.contains_key(&name) { name } else { name.to_shared_family() }
     }
 
-    pub(super) fn action_for(&self, name: FamilyId, now_ms: u64) -> StringAction {
+    pub(super) fn action_for(&self, key: KeyHandle, name: FamilyId, now_ms: u64) -> StringAction {
         match self.families.get(&self.own_or_shared_family(name)) {
             Some(family) if !family.wants_sample(now_ms) => {
-                family.encoder.as_ref().map_or(StringAction::Nothing, |_| StringAction::Compress)
+                if family.is_worth_trying(key) {
+                    StringAction::Compress
+                } else {
+                    StringAction::Nothing
+                }
             }
             _ => StringAction::Sample,
         }
@@ -146,37 +173,56 @@ impl CompressionFamilies {
         let encoder = family.encoder.as_ref()?;
         let len = encoder.encode(self.context.get_or_insert_default(), plain, out);
         family.excess_bytes = (family.excess_bytes + len).saturating_sub(plain.len() * family.expected_percent / 100);
+        family.failures = match len * 100 <= plain.len() * COMPRESSED_PERCENT_MAX {
+            true => family.failures.saturating_sub(PROBE_ONE_IN),
+            false => (family.failures + 1).min(2 * FAILURES_BEFORE_PROBING),
+        };
         Some(encoder.dictionary.clone())
     }
 
-    /// Adds a string to the sample, unless that is full.
-    pub(super) fn add_to_sample(&mut self, name: FamilyId, plain: &[u8]) {
-        let TrainingSample { bytes, pieces } = &mut self.sample;
-        let piece = plain
-            .chunks(SAMPLED_BYTES_PER_STRING_MAX)
-            .nth(pieces.len() % (plain.len() / SAMPLED_BYTES_PER_STRING_MAX).max(1));
-        if let Some(piece) = piece.filter(|_| bytes.len() < TRAINING_SAMPLE_BYTES_MAX) {
+    /// Adds a piece of a string to the sample, which must not be full. A key is sampled only once, because a dictionary
+    /// must not be tested on the strings that it was trained on.
+    pub(super) fn add_to_sample(&mut self, key: KeyHandle, name: FamilyId, plain: &[u8]) {
+        let TrainingSample { bytes, pieces, keys, waiting_bytes } = &mut self.sample;
+        let whole_pieces = (plain.len() / SAMPLED_BYTES_PER_STRING_MAX).max(1);
+        let piece = plain.chunks(SAMPLED_BYTES_PER_STRING_MAX).nth(pieces.len() % whole_pieces);
+
+        if let Some(piece) = piece.filter(|_| keys.insert(key)) {
             bytes.reserve_exact(TRAINING_SAMPLE_BYTES_MAX + SAMPLED_BYTES_PER_STRING_MAX - bytes.len());
             pieces.push((name, bytes.len()..bytes.len() + piece.len()));
             bytes.extend_from_slice(piece);
+            *waiting_bytes += plain.len() as u64;
         }
     }
 
+    /// The memory of the sample.
     pub(super) fn sample_bytes(&self) -> usize {
-        self.sample.bytes.capacity() + self.sample.pieces.capacity() * size_of::<(FamilyId, Range<usize>)>()
+        let TrainingSample { bytes, pieces, keys, .. } = &self.sample;
+        bytes.capacity() + pieces.capacity() * size_of::<(FamilyId, Range<usize>)>() + keys.allocation_size()
+    }
+
+    /// The length of the strings that stay plain until the next training.
+    pub(super) fn waiting_bytes(&self) -> u64 {
+        self.sample.waiting_bytes
     }
 
     pub(super) fn is_sample_full(&self) -> bool {
         self.sample.bytes.len() >= TRAINING_SAMPLE_BYTES_MAX
     }
 
-    /// Trains a dictionary for the largest family in the sample, and empties the sample. Returns whether the new
-    /// dictionary was adopted.
-    pub(super) fn train(&mut self, totals: &Arc<Totals>, limit_bytes: u64, now_ms: u64) -> bool {
+    /// Trains a dictionary for the largest family in the sample, and empties the sample. `None`: no family has enough
+    /// strings in it. The sample then goes on growing, unless it is full.
+    pub(super) fn train(&mut self, totals: &Arc<Totals>, limit_bytes: u64, now_ms: u64) -> Option<Training> {
         let families_max =
             ((limit_bytes / DICTIONARY_MEMORY_DIVISOR / MEMORY_BYTES_PER_FAMILY) as usize).clamp(2, FAMILIES_MAX);
+        let Some(chosen) = self.choose_family_to_train(&self.sample, families_max) else {
+            if self.is_sample_full() {
+                self.drop_sample();
+            }
+            return None;
+        };
+
         let sample = std::mem::take(&mut self.sample);
-        let Some(chosen) = self.choose_family_to_train(&sample, families_max) else { return false };
         let belongs = |name: FamilyId| name == chosen || self.own_or_shared_family(name) == chosen;
         let pieces = sample.pieces.iter().filter(|(name, _)| belongs(*name)).map(|(_, at)| &sample.bytes[at.clone()]);
         let pieces: Vec<&[u8]> = pieces.collect();
@@ -204,10 +250,11 @@ impl CompressionFamilies {
             if is_better { 0 } else { family.pause_ms * 4 }.clamp(RETRAIN_BACKOFF_MS.start, RETRAIN_BACKOFF_MS.end);
         (family.trained_ms, family.excess_bytes) = (now_ms, 0);
         if is_better && let Some(old) = std::mem::replace(&mut family.encoder, new) {
+            family.failures = 0;
             self.replaced.push_back(Arc::downgrade(&old.dictionary));
             self.replaced.iter().rev().skip(families_max).for_each(retire_dictionary);
         }
-        is_better
+        Some(Training { has_new_dictionary: is_better, sampled_keys: sample.keys })
     }
 
     /// Returns the family with the most bytes in the sample. While there are fewer than `families_max` families, a key

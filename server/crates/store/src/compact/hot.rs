@@ -11,6 +11,8 @@ use std::collections::VecDeque;
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
+use super::written::KeyHandle;
+
 /// One in this many reads of compressed strings is reported to the compactor, which decompresses hot strings.
 pub(crate) const READS_PER_REPORT: u64 = 8;
 /// The maximum number of queued reports. Further ones are dropped until the compactor takes the queue.
@@ -22,24 +24,21 @@ const WINDOW_MS: u64 = 1_000;
 const WINDOW_KEYS_MAX: usize = 14_000;
 const KEEP_UNCOMPRESSED_MS: u64 = 60_000;
 
-/// A read of a compressed string.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CompressedRead {
-    pub(crate) hash: u64,
-    pub(crate) shard: u16,
-    pub(crate) db: u8,
-}
-
 /// The reads that the compactor has not seen yet. No lock is taken under this one. Bound: [`REPORTS_MAX`].
 #[derive(Debug, Default)]
-pub(crate) struct ReadReportQueue(Mutex<Vec<CompressedRead>>);
+pub(crate) struct ReadReportQueue(Mutex<Vec<KeyHandle>>);
 
 impl ReadReportQueue {
     /// Queues a report. Drops it if the queue is locked or full, so that a read never waits.
-    pub(crate) fn add(&self, read: CompressedRead) {
+    pub(crate) fn add(&self, read: KeyHandle) {
         if let Some(mut reads) = self.0.try_lock().filter(|reads| reads.len() < REPORTS_MAX) {
             reads.push(read);
         }
+    }
+
+    /// Queues as many reports as make the key hot.
+    pub(crate) fn add_as_hot(&self, key: KeyHandle) {
+        (0..REPORTS_UNTIL_HOT).for_each(|_| self.add(key));
     }
 }
 
@@ -50,19 +49,15 @@ pub(super) struct HotKeys {
     counts: HashMap<u64, u8>,
     window_end_ms: u64,
     plain: HashSet<u64>,
-    /// For each key in `plain`: its hash, the time until which its value stays uncompressed (ms), and the value's
-    /// length. Bound: the caller limits `plain_bytes`.
-    plain_until: VecDeque<(u64, u64, u32)>,
+    /// Each key in `plain`, the time until which its value stays uncompressed (ms), and the value's length. Bound: the
+    /// caller limits `plain_bytes`.
+    plain_until: VecDeque<(KeyHandle, u64, u32)>,
     pub(super) plain_bytes: u64,
 }
 
 impl HotKeys {
     /// Drains the queue of sampled reads, and counts them by key. Returns the reads whose keys have just become hot.
-    pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now_ms: u64) -> Vec<CompressedRead> {
-        while let Some((hash, _, len)) = self.plain_until.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms) {
-            self.plain.remove(&hash);
-            self.plain_bytes -= u64::from(len);
-        }
+    pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now_ms: u64) -> Vec<KeyHandle> {
         let mut reads = std::mem::take(&mut *reports.0.lock());
         if now_ms >= self.window_end_ms || self.counts.len() + reads.len() > WINDOW_KEYS_MAX {
             (self.counts, self.window_end_ms) = (HashMap::new(), now_ms + WINDOW_MS);
@@ -75,13 +70,22 @@ impl HotKeys {
         reads
     }
 
-    pub(super) fn keep_uncompressed(&mut self, hash: u64, len: usize, now_ms: u64) {
-        self.plain.insert(hash);
-        self.plain_until.push_back((hash, now_ms + KEEP_UNCOMPRESSED_MS, len as u32));
-        self.plain_bytes += len as u64;
+    /// Removes and returns a key whose minute is over.
+    pub(super) fn pop_cooled(&mut self, now_ms: u64) -> Option<KeyHandle> {
+        let (key, _, len) = self.plain_until.pop_front_if(|(_, end_ms, _)| *end_ms <= now_ms)?;
+        self.plain.remove(&key.hash);
+        self.plain_bytes -= u64::from(len);
+        Some(key)
     }
 
-    pub(super) fn stays_uncompressed(&self, hash: impl FnOnce() -> u64) -> bool {
-        !self.plain.is_empty() && self.plain.contains(&hash())
+    pub(super) fn keep_uncompressed(&mut self, key: KeyHandle, len: usize, now_ms: u64) {
+        if self.plain.insert(key.hash) {
+            self.plain_until.push_back((key, now_ms + KEEP_UNCOMPRESSED_MS, len as u32));
+            self.plain_bytes += len as u64;
+        }
+    }
+
+    pub(super) fn stays_uncompressed(&self, key: KeyHandle) -> bool {
+        self.plain.contains(&key.hash)
     }
 }

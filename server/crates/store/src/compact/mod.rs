@@ -1,14 +1,20 @@
-//! Compaction: one walk over all entries compresses strings, and moves blocks out of pages that are partly empty.
+//! Compaction: compresses strings, and moves blocks out of pages that are partly empty.
 //!
 //! | module | holds |
 //! |---|---|
+//! | `written` | the queue of written keys |
 //! | `families` | which dictionary a string gets, and when one is trained |
 //! | `train` | the trainer |
 //! | `hot` | which strings are read often, and stay plain |
 //!
 //! ```text
-//! lock ─ copy some strings, move blocks ─ unlock ─ compress ─ lock ─ replace those that are unchanged ─ unlock
+//! written keys, hot keys that have cooled ─┐
+//! the walk over the store ─────────────────┴─► lock, copy ─► compress ─► lock, replace the string if it is unchanged
 //! ```
+//! Compression follows the writes, so its cost does not depend on the size of the store. The walk defragments, and finds
+//! the strings that the queue cannot name: when more strings come into scope, after an overflow of the queue, and for a
+//! new dictionary.
+//!
 //! Only an entry's block changes. Its place in the table, its rank for eviction, its watchers and its replicas do not.
 //!
 //! A packed hash takes part as the string of its flat form.
@@ -26,6 +32,7 @@ pub(crate) mod hot;
 #[cfg(test)]
 mod tests;
 mod train;
+pub(crate) mod written;
 
 use std::{
     ops::Range,
@@ -39,12 +46,13 @@ use smallvec::SmallVec;
 
 use self::{
     families::{COMPRESSED_PERCENT_MAX, CompressionFamilies, FamilyId, StringAction},
-    hot::{CompressedRead, HotKeys, ReadReportQueue},
+    hot::{HotKeys, ReadReportQueue},
+    written::{KeyHandle, WrittenKeys},
 };
 use crate::{
     SHARDS, Store,
     bucket::LANES,
-    compressed::{COMPRESSED_LEN_MAX, Compressed, Dictionary, PLAIN_LEN_MAX, Totals},
+    compressed::{COMPRESSED_LEN_MAX, Compressed, PLAIN_LEN_MAX, Totals},
     entry::{EntryBox, EntryRef, Value},
     object::{Kind, Object},
     prefetch::prefetch_read,
@@ -55,7 +63,7 @@ use crate::{
 };
 
 /// The shortest string that is compressed.
-const COMPRESSIBLE_LEN_MIN: usize = 128;
+pub(crate) const COMPRESSIBLE_LEN_MIN: usize = 128;
 
 /// The address space is divided into this many interleaved parts (stripes). Compaction walks the store once for each,
 /// so that one stripe's pages become free before the next is touched.
@@ -66,10 +74,15 @@ pub const ADDRESS_STRIPES: usize = 16;
 const STRIPE_BITS: u32 = 17;
 /// The maximum number of buckets that one step examines.
 const STEP_BUCKETS: usize = 128;
-/// A step ends at the next bucket once it has copied or moved this many bytes.
-const STEP_BYTES: usize = 8 * 1024;
+/// A step ends at the next bucket once it has moved this many bytes.
+const STEP_BYTES: u64 = 8 * 1024;
+/// The walk is about as efficient as the queue while at least one in this many entries is to be compressed.
+const EFFICIENT_WALK_ONE_IN: usize = 16;
 /// Hot strings that were decompressed again may use the memory limit divided by this.
 const HOT_STRING_MEMORY_DIVISOR: u64 = 16;
+/// A dictionary is trained on an incomplete sample once the strings that wait for it use the memory limit divided by
+/// this. Long strings could otherwise fill the node before they fill the sample.
+const WAITING_STRING_MEMORY_DIVISOR: u64 = 32;
 
 /// The allocator, as far as compaction needs it.
 pub trait DefragHints {
@@ -90,10 +103,11 @@ impl DefragHints for NoDefragHints {
     fn use_arena_of(&self, _: *const u8) {}
 }
 
-/// The strings to compress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The strings to compress. Each scope includes the ones before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CompressionScope {
     /// No strings.
+    #[default]
     None,
     /// Strings that the node holds as a replica, which clients seldom read.
     OfReplicas,
@@ -101,8 +115,8 @@ pub enum CompressionScope {
     All,
 }
 
-/// What the compaction walk should do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What the compactor should do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionTask {
     /// The strings to compress.
     pub strings: CompressionScope,
@@ -112,21 +126,19 @@ pub struct CompactionTask {
     pub limit_bytes: u64,
 }
 
-/// The result of a step.
+/// Counts the compactor's work.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct StepStats {
-    /// The bytes of the entries that were looked at.
-    pub visited_bytes: u64,
+pub struct CompactionWork {
+    /// The number of entries that were looked at.
+    pub visited: u64,
     /// The bytes that compression has freed.
     pub saved_bytes: u64,
     /// The number of blocks that defragmentation has moved.
     pub moved: u64,
     /// The total size of the moved blocks.
     pub moved_bytes: u64,
-    /// The bytes that were sampled for a dictionary.
-    pub sampled_bytes: u64,
-    /// Whether this step completed a pass over all shards.
-    pub ends_pass: bool,
+    /// The number of passes over all shards that have ended.
+    pub passes: u64,
 }
 
 /// The sums over a store's compressed strings.
@@ -155,6 +167,7 @@ impl Savings {
 pub(crate) struct Shared {
     totals: Arc<Totals>,
     pub(crate) reports: ReadReportQueue,
+    pub(crate) written: WrittenKeys,
     flushes: AtomicU64,
 }
 
@@ -166,6 +179,12 @@ impl Shared {
 }
 
 impl Store {
+    /// The length of the written values that wait for compression, in bytes.
+    #[must_use]
+    pub fn compression_backlog_bytes(&self) -> u64 {
+        self.compaction.written.backlog_bytes()
+    }
+
     /// The present savings of compression.
     #[must_use]
     pub fn savings(&self) -> Savings {
@@ -179,80 +198,185 @@ impl Store {
     }
 }
 
-/// The position of the walk. If a table is resized meanwhile, some of its entries wait for the next round.
+/// The position of the walk. If a table is resized meanwhile, the walk may miss a few of its entries.
 #[derive(Clone, Copy, Debug, Default)]
 struct Cursor {
     stripe: usize,
     shard: usize,
     db: usize,
     bucket: usize,
-}
-
-/// A string that was copied out of the store. The ranges are in the compactor's buffers.
-struct CopiedString {
-    name: FamilyId,
-    key: Range<usize>,
-    plain: Range<usize>,
-    encoded: Option<(Arc<Dictionary>, Range<usize>)>,
+    /// The entries that this pass has looked at, and those among them that were to be compressed.
+    visited: usize,
+    found: usize,
 }
 
 /// Compacts a store in small steps. A store has at most one.
 pub struct Compactor<'s> {
     store: &'s Store,
     pages: &'s dyn DefragHints,
+    task: CompactionTask,
+    now_ms: u64,
+    /// The keys to compress. Bound: one load of the queue of written keys, one sample, and the hot keys.
+    pending: Vec<KeyHandle>,
+    /// The position in the queue of written keys up to which they were moved to `pending`.
+    taken_up_to: u64,
     cursor: Cursor,
+    /// The keys that the walk has found to compress. Bound: the entries of [`STEP_BUCKETS`].
+    found: Vec<KeyHandle>,
+    /// The passes that are left until the walk has seen each string that the queue has not named.
+    search_passes_left: usize,
     families: CompressionFamilies,
     hot: HotKeys,
+    /// Hot keys whose strings wait for room to become plain. Bound: one load of the queue of reads.
+    newly_hot: Vec<KeyHandle>,
     /// The value of [`Shared::flushes`] at the last check. If it changes, the dictionaries are discarded.
     flushes: u64,
-}
-
-/// The strings of one step.
-#[derive(Default)]
-struct Batch {
-    strings: Vec<CopiedString>,
+    /// The string that is being compressed, before and after.
     plain: Vec<u8>,
     encoded: Vec<u8>,
+    work: CompactionWork,
 }
 
 impl<'s> Compactor<'s> {
-    /// A compactor without dictionaries.
+    /// A compactor without a task and without dictionaries.
     #[must_use]
     pub fn new(store: &'s Store, pages: &'s dyn DefragHints) -> Self {
-        let (cursor, families, hot) = Default::default();
-        Self { store, pages, cursor, families, hot, flushes: 0 }
+        Self {
+            store,
+            pages,
+            task: CompactionTask::default(),
+            now_ms: 0,
+            pending: Vec::new(),
+            taken_up_to: 0,
+            cursor: Cursor::default(),
+            found: Vec::new(),
+            search_passes_left: 0,
+            families: CompressionFamilies::default(),
+            hot: HotKeys::default(),
+            newly_hot: Vec::new(),
+            flushes: 0,
+            plain: Vec::new(),
+            encoded: Vec::new(),
+            work: CompactionWork::default(),
+        }
     }
 
-    /// Drops dictionaries that are no longer needed, and makes hot strings plain as far as `room_bytes` allows. To be
-    /// called several times a second, also while there is no task. `now_ms` is any clock that never goes back.
-    pub fn maintain(&mut self, task: CompactionTask, mut room_bytes: u64, now_ms: u64) {
+    /// Sets the task for the next steps, takes the written keys, and drops dictionaries that are no longer needed. To
+    /// be called many times a second, also while there is nothing to do. `now_ms` is any clock that never goes back.
+    pub fn assign(&mut self, task: CompactionTask, now_ms: u64) {
+        let written = &self.store.compaction.written;
+        let compresses = task.strings != CompressionScope::None;
+        written.set_memory_limit(compresses.then_some(task.limit_bytes));
+        if written.take_overflow() || task.strings > self.task.strings {
+            self.begin_search();
+        }
+        self.task = task;
+        self.now_ms = now_ms;
+
         self.reset_if_flushed();
         self.families.drop_unused(now_ms);
-        if task.strings == CompressionScope::None {
-            self.families.drop_sample();
+
+        // Hot strings that are plain already need no room, and must be known before they are compressed again.
+        self.newly_hot = self.hot.take_hot(&self.store.compaction.reports, now_ms);
+        self.decompress_hot_strings(0);
+
+        if self.pending.is_empty() {
+            self.taken_up_to = written.end();
+            self.pending = written.take();
+            self.pending.extend(std::iter::from_fn(|| self.hot.pop_cooled(now_ms)));
         }
-        for read in self.hot.take_hot(&self.store.compaction.reports, now_ms) {
-            let allowed_bytes =
-                (task.limit_bytes / HOT_STRING_MEMORY_DIVISOR).saturating_sub(self.hot.plain_bytes).min(room_bytes);
-            if let Some(len) = self.decompress_hot_string(read, allowed_bytes) {
-                self.hot.keep_uncompressed(read.hash, len, now_ms);
-                room_bytes -= len as u64;
+
+        if !compresses {
+            self.families.drop_sample();
+            self.pending = Vec::new();
+            self.search_passes_left = 0;
+        }
+        if !self.has_strings_to_compress() {
+            written.mark_done(self.taken_up_to);
+            self.plain = Vec::new();
+            self.encoded = Vec::new();
+        }
+    }
+
+    /// Whether a step has anything to do.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.task.defragments || self.has_strings_to_compress()
+    }
+
+    /// Whether a pass has ended since the last [`Compactor::take_work`].
+    #[must_use]
+    pub fn has_ended_pass(&self) -> bool {
+        self.work.passes > 0
+    }
+
+    /// Whether compression has work left. Keys that were written since [`Compactor::assign`] do not count.
+    #[must_use]
+    pub fn has_strings_to_compress(&self) -> bool {
+        !self.pending.is_empty() || !self.found.is_empty() || self.is_searching()
+    }
+
+    /// Whether the walk is looking for strings to compress.
+    #[must_use]
+    pub fn is_searching(&self) -> bool {
+        self.search_passes_left > 0
+    }
+
+    /// Whether the walk should get all the time. If writes come faster than they are compressed, most new keys are
+    /// evicted soon. The walk finds the keys that stay, so its work saves more.
+    #[must_use]
+    pub fn prefers_walk(&self) -> bool {
+        self.is_searching() && self.cursor.found * EFFICIENT_WALK_ONE_IN > self.cursor.visited
+    }
+
+    /// Compresses one written string. Returns `false` if there was none.
+    ///
+    /// This step and [`Compactor::walk`] take some 20 µs for each kilobyte of the string. A step that trains a dictionary
+    /// takes some 10 ms, without a lock.
+    pub fn compress_written(&mut self) -> bool {
+        let Some(key) = self.pending.pop() else { return false };
+        self.work.visited += 1;
+        self.compress(key);
+        if self.pending.is_empty() {
+            self.store.compaction.written.mark_done(self.taken_up_to);
+        }
+
+        let waiting_bytes_max = self.task.limit_bytes / WAITING_STRING_MEMORY_DIVISOR;
+        if !self.has_strings_to_compress() && self.families.waiting_bytes() > waiting_bytes_max {
+            self.train();
+        }
+        true
+    }
+
+    /// Examines a few buckets, or compresses one string from them. Returns `false` if there is no reason to walk, and
+    /// at the end of a pass.
+    pub fn walk(&mut self) -> bool {
+        if let Some(key) = self.found.pop() {
+            self.compress(key);
+        } else if self.cursor.shard == SHARDS {
+            self.end_pass();
+            return false;
+        } else if self.task.defragments || self.is_searching() {
+            self.visit_next_buckets();
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Makes the strings plain that have become hot, as far as `room_bytes` allows.
+    pub fn decompress_hot_strings(&mut self, mut room_bytes: u64) {
+        for key in std::mem::take(&mut self.newly_hot) {
+            match self.decompress(key, &mut room_bytes) {
+                Some(len) => self.hot.keep_uncompressed(key, len, self.now_ms),
+                None => self.newly_hot.push(key),
             }
         }
     }
 
-    /// Walks a few buckets, which takes some 50 µs. A step that trains a dictionary takes some 10 ms, without a lock.
-    pub fn step(&mut self, task: CompactionTask, now_ms: u64) -> StepStats {
-        let (Cursor { shard, db, .. }, mut batch, mut work) = (self.cursor, Batch::default(), StepStats::default());
-        self.visit_next_buckets(task, now_ms, &mut batch, &mut work);
-        if !batch.strings.is_empty() {
-            work.saved_bytes = self.compress(batch, shard, db);
-        }
-        let ends_round = work.ends_pass && self.cursor.stripe == 0;
-        if self.families.is_sample_full() || ends_round {
-            self.families.train(&self.store.compaction.totals, task.limit_bytes, now_ms);
-        }
-        work
+    /// Returns the work since the last call.
+    pub fn take_work(&mut self) -> CompactionWork {
+        std::mem::take(&mut self.work)
     }
 
     /// The memory of the strings that were collected for the next training. At most about 1 MiB.
@@ -261,22 +385,20 @@ impl<'s> Compactor<'s> {
         self.families.sample_bytes()
     }
 
-    /// Compresses strings that were copied from one table, and stores them. Returns the bytes that this saves.
-    fn compress(&mut self, mut batch: Batch, shard: usize, db: usize) -> u64 {
-        for copied in &mut batch.strings {
-            let (plain, from) = (&batch.plain[copied.plain.clone()], batch.encoded.len());
-            let dictionary = self.families.encode(copied.name, plain, &mut batch.encoded);
-            copied.encoded = dictionary.map(|dictionary| (dictionary, from..batch.encoded.len()));
+    /// Makes the walk look at each string once more: the rest of this pass, and then a round.
+    fn begin_search(&mut self) {
+        self.search_passes_left = 1 + ADDRESS_STRIPES;
+    }
+
+    fn train(&mut self) {
+        let totals = &self.store.compaction.totals;
+        let Some(training) = self.families.train(totals, self.task.limit_bytes, self.now_ms) else { return };
+
+        if training.has_new_dictionary {
+            self.begin_search();
+        } else {
+            self.pending.extend(training.sampled_keys);
         }
-        let mut shard = self.store.lock(shard);
-        if self.reset_if_flushed() {
-            return 0;
-        }
-        batch
-            .strings
-            .iter()
-            .filter_map(|copied| self.replace_if_unchanged(&mut shard.db_mut(db).table, &batch, copied))
-            .sum()
     }
 
     /// Discards the dictionaries if there was a FLUSHALL since the last call. Returns whether there was one.
@@ -285,105 +407,75 @@ impl<'s> Compactor<'s> {
         let has_flushed = std::mem::replace(&mut self.flushes, flushes) != flushes;
         if has_flushed {
             self.families.reset();
+            self.begin_search();
         }
         has_flushed
     }
 
-    /// Looks at the entries of the next buckets, and advances the cursor.
-    fn visit_next_buckets(&mut self, task: CompactionTask, now_ms: u64, batch: &mut Batch, work: &mut StepStats) {
-        let mut shard = self.store.lock(self.cursor.shard);
+    /// Compresses the key's string or samples it, if it still needs that.
+    fn compress(&mut self, key: KeyHandle) {
+        match self.copy_string(key) {
+            Some((family, StringAction::Sample)) => {
+                self.families.add_to_sample(key, family, &self.plain);
+                if self.families.is_sample_full() {
+                    self.train();
+                }
+            }
+            Some((family, _)) => self.work.saved_bytes += self.encode_and_replace(key, family).unwrap_or(0),
+            None => {}
+        }
+    }
+
+    /// Copies the key's string to `self.plain`, unless there is nothing to do with it.
+    fn copy_string(&mut self, key: KeyHandle) -> Option<(FamilyId, StringAction)> {
+        let shard = self.store.lock(key.shard.into());
         self.reset_if_flushed();
-        let (Cursor { db, stripe, .. }, owned) = (self.cursor, shard.owned_slots());
-        let count = shard.db(db).filter(|content| content.table.len() > 0).map_or(0, |db| db.table.bucket_count());
-        let buckets = self.cursor.bucket..count.min(self.cursor.bucket + STEP_BUCKETS);
-        self.cursor.bucket = buckets.end;
-        let places =
-            shard.db(db).map(|content| locations_in_stripe(&content.table, buckets, stripe)).unwrap_or_default();
-        for (at, &place) in places.iter().enumerate() {
-            if batch.plain.len() + work.moved_bytes as usize >= STEP_BYTES && places[at - 1].bucket != place.bucket {
-                self.cursor.bucket = place.bucket;
-                break;
-            }
-            let content = shard.db_mut(db);
-            let entry = content.table.entry(place);
-            let trailer = &mut [0; TRAILER_LEN];
-            work.visited_bytes +=
-                string_or_packed_hash(entry, trailer).map_or(entry.block_size(), |_| entry.memory_usage()) as u64;
-            let is_wanted = || match task.strings {
-                CompressionScope::None => false,
-                CompressionScope::OfReplicas => !owned.has_key(content.database, entry.key()),
-                CompressionScope::All => true,
-            };
-            let string = compression_candidate(entry, trailer)
-                .filter(|_| is_wanted() && !self.hot.stays_uncompressed(|| content.table.hash(entry.key())));
-            let is_copied =
-                string.is_some_and(|string| self.add_to_sample_or_batch(entry.key(), string, now_ms, batch, work));
-            if task.defragments && !is_copied {
-                self.defragment(&mut content.table, place, work);
-            }
-        }
-        if self.cursor.bucket >= count {
-            self.advance_to_next_table(&shard, work);
-        }
+        let table = &shard.db(key.db.into())?.table;
+        let entry = table.entry(table.find_by_hash(key.hash)?);
+        let choice = self.choose_action(&shard, key, entry)?;
+
+        self.plain.clear();
+        string_or_packed_hash(entry, &mut [0; TRAILER_LEN])?.append_to(&mut self.plain);
+        Some(choice)
     }
 
-    fn advance_to_next_table(&mut self, shard: &Shard, work: &mut StepStats) {
-        let cursor = &mut self.cursor;
-        (cursor.db, cursor.bucket) =
-            ((cursor.db + 1..shard.db_count()).find(|&db| shard.db(db).is_some()).unwrap_or(0), 0);
-        if cursor.db == 0 {
-            cursor.shard = (cursor.shard + 1) % SHARDS;
-            work.ends_pass = cursor.shard == 0;
-            cursor.stripe = (cursor.stripe + usize::from(work.ends_pass)) % ADDRESS_STRIPES;
+    /// The family of an entry's string, and what to do with the string. `None`: it stays as it is.
+    fn choose_action(&self, shard: &Shard, key: KeyHandle, entry: EntryRef<'_>) -> Option<(FamilyId, StringAction)> {
+        let len = compressible_len(entry)?;
+        let is_in_scope = match self.task.strings {
+            CompressionScope::None => false,
+            CompressionScope::OfReplicas => !shard.owned_slots().has_key(shard.database(key.db.into()), entry.key()),
+            CompressionScope::All => true,
+        };
+        if !is_in_scope || self.hot.stays_uncompressed(key) {
+            return None;
         }
+
+        // A compressed string gets here only if its dictionary was withdrawn. Without a new one it becomes plain.
+        let family = FamilyId::of(entry.key(), len);
+        let action = self.families.action_for(key, family, self.now_ms);
+        (action != StringAction::Nothing || entry.is_compressed()).then_some((family, action))
     }
 
-    /// Copies a string into the training sample or the compression batch, depending on its family. Returns whether it
-    /// went into the batch.
-    fn add_to_sample_or_batch(
-        &mut self,
-        key: &[u8],
-        string: StringRef<'_>,
-        now_ms: u64,
-        batch: &mut Batch,
-        work: &mut StepStats,
-    ) -> bool {
-        let name = FamilyId::of(key, string.len());
-        let usage = self.families.action_for(name, now_ms);
-        if usage == StringAction::Sample {
-            self.families.add_to_sample(name, &string.joined());
-            work.sampled_bytes += string.len() as u64;
-        }
-        // A string that is already compressed gets here only if its dictionary was retired (`is_withdrawn`). If its
-        // family has no new dictionary, add it to the batch anyway, so that it is stored uncompressed.
-        let is_taken = usage == StringAction::Compress
-            || usage == StringAction::Nothing && matches!(string, StringRef::Compressed(_));
-        if is_taken {
-            let (start, middle) = (batch.plain.len(), batch.plain.len() + key.len());
-            batch.plain.extend_from_slice(key);
-            string.append_to(&mut batch.plain);
-            batch.strings.push(CopiedString {
-                name,
-                key: start..middle,
-                plain: middle..batch.plain.len(),
-                encoded: None,
-            });
-        }
-        is_taken
-    }
+    /// Compresses `self.plain`, and stores the result unless the key's string has changed since it was copied. Returns
+    /// the bytes that this saves.
+    fn encode_and_replace(&mut self, key: KeyHandle, family: FamilyId) -> Option<u64> {
+        self.encoded.clear();
+        let dictionary = self.families.encode(family, &self.plain, &mut self.encoded);
+        let len_max = (self.plain.len() * COMPRESSED_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
 
-    /// Stores the compressed form, unless the string has changed since it was copied. Returns the bytes that it saves.
-    fn replace_if_unchanged(&self, table: &mut Table, batch: &Batch, copied: &CopiedString) -> Option<u64> {
-        let (key, plain) = (&batch.plain[copied.key.clone()], &batch.plain[copied.plain.clone()]);
-        let place = table.find(table.hash(key), key)?;
+        let mut shard = self.store.lock(key.shard.into());
+        if self.reset_if_flushed() {
+            return None;
+        }
+        let table = &mut shard.db_mut(key.db.into()).table;
+        let place = table.find_by_hash(key.hash)?;
         let old = table.entry(place);
-        compression_candidate(old, &mut [0; TRAILER_LEN]).filter(|string| string.equals(plain))?;
-        let len_max = (plain.len() * COMPRESSED_PERCENT_MAX / 100).min(COMPRESSED_LEN_MAX);
+        compression_candidate(old, &mut [0; TRAILER_LEN]).filter(|string| string.equals(&self.plain))?;
+
         self.pages.use_arena_of(old.address());
-        let new = match copied.encoded.as_ref().filter(|(_, form)| form.len() <= len_max) {
-            Some((dictionary, form)) => {
-                EntryBox::compressed(old, Compressed { dictionary, form: &batch.encoded[form.clone()] })
-            }
+        let new = match dictionary.as_ref().filter(|_| self.encoded.len() <= len_max) {
+            Some(dictionary) => EntryBox::compressed(old, Compressed { dictionary, form: &self.encoded }),
             None if old.is_compressed() => EntryBox::uncompressed(old),
             None => {
                 old.mark_raw();
@@ -395,35 +487,104 @@ impl<'s> Compactor<'s> {
         Some(saved_bytes as u64)
     }
 
-    fn defragment(&self, table: &mut Table, place: Location, work: &mut StepStats) {
+    /// Makes a hot string plain, and subtracts that from `room_bytes`. Returns its length, or `None` if it is gone or
+    /// does not fit.
+    fn decompress(&self, key: KeyHandle, room_bytes: &mut u64) -> Option<usize> {
+        let mut shard = self.store.lock(key.shard.into());
+        let table = &mut shard.db_mut(key.db.into()).table;
+        let place = table.find_by_hash(key.hash)?;
+        let entry = table.entry(place);
+
+        let len = string_or_packed_hash(entry, &mut [0; TRAILER_LEN])?.len();
+        if self.hot.plain_bytes + len as u64 > self.task.limit_bytes / HOT_STRING_MEMORY_DIVISOR {
+            return None;
+        }
+
+        if entry.is_compressed() {
+            *room_bytes = room_bytes.checked_sub(len as u64)?;
+            self.pages.use_arena_of(entry.address());
+            drop(table.replace(place, EntryBox::uncompressed(entry)));
+        }
+        Some(len)
+    }
+
+    /// Looks at the entries of the next buckets, and advances the cursor.
+    fn visit_next_buckets(&mut self) {
+        let Cursor { stripe, shard, db, bucket, .. } = self.cursor;
+        let mut shard = self.store.lock(shard);
+        let table = shard.db(db).map(|content| &content.table).filter(|table| table.len() > 0);
+        let bucket_count = table.map_or(0, Table::bucket_count);
+        let end = bucket_count.min(bucket + STEP_BUCKETS);
+        let places = table.map(|table| locations_in_stripe(table, bucket..end, stripe)).unwrap_or_default();
+
+        let moved_bytes_max = self.work.moved_bytes + STEP_BYTES;
+        for of_bucket in places.chunk_by(|a, b| a.bucket == b.bucket) {
+            if self.work.moved_bytes >= moved_bytes_max {
+                self.cursor.bucket = of_bucket[0].bucket;
+                return;
+            }
+            of_bucket.iter().for_each(|&place| self.visit(&mut shard, place));
+        }
+
+        self.cursor.bucket = end;
+        if end == bucket_count {
+            self.advance_to_next_table(&shard);
+        }
+    }
+
+    fn visit(&mut self, shard: &mut Shard, place: Location) {
+        self.work.visited += 1;
+        self.cursor.visited += 1;
+        let Some(content) = shard.db(self.cursor.db) else { return };
+        let entry = content.table.entry(place);
+
+        if compressible_len(entry).is_some() {
+            let hash = content.table.hash(entry.key());
+            let key = KeyHandle { shard: self.cursor.shard as u16, db: self.cursor.db as u8, hash };
+            let action = self.choose_action(shard, key, entry).map(|(_, action)| action);
+            self.found.extend(action.map(|_| key));
+            if action == Some(StringAction::Compress) {
+                self.cursor.found += 1;
+                // Compression gives the entry a new block anyway.
+                return;
+            }
+        }
+
+        if self.task.defragments {
+            self.defragment(&mut shard.db_mut(self.cursor.db).table, place);
+        }
+    }
+
+    fn advance_to_next_table(&mut self, shard: &Shard) {
+        let next_db = (self.cursor.db + 1..shard.db_count()).find(|&db| shard.db(db).is_some());
+        self.cursor.shard += usize::from(next_db.is_none());
+        self.cursor.db = next_db.unwrap_or(0);
+        self.cursor.bucket = 0;
+    }
+
+    fn end_pass(&mut self) {
+        self.work.passes += 1;
+        self.cursor = Cursor { stripe: (self.cursor.stripe + 1) % ADDRESS_STRIPES, ..Cursor::default() };
+
+        let ends_search = self.search_passes_left == 1;
+        self.search_passes_left = self.search_passes_left.saturating_sub(1);
+        if ends_search {
+            // The store has no further strings for the sample.
+            self.train();
+        }
+    }
+
+    fn defragment(&mut self, table: &mut Table, place: Location) {
         let must_move = |block, len: usize| {
             let is_sparse = self.pages.is_sparse(block);
             if is_sparse {
                 self.pages.use_arena_of(block);
-                (work.moved, work.moved_bytes) = (work.moved + 1, work.moved_bytes + len as u64);
+                self.work.moved += 1;
+                self.work.moved_bytes += len as u64;
             }
             is_sparse
         };
         table.update(place, |entry| (entry.relocate(must_move), ()));
-    }
-
-    /// Decompresses a hot string in the store. Returns its length, or `None` if it is no longer compressed or exceeds
-    /// `len_max`.
-    fn decompress_hot_string(&self, read: CompressedRead, len_max: u64) -> Option<usize> {
-        let mut shard = self.store.lock(read.shard.into());
-        let (table, mut new) = (&mut shard.db_mut(read.db.into()).table, None);
-        table.scan((read.hash >> 32) as u32, |entry| {
-            if let Some(string) = entry.as_compressed()
-                && table.hash(entry.key()) == read.hash
-                && string.len() as u64 <= len_max
-            {
-                self.pages.use_arena_of(entry.address());
-                new = Some((EntryBox::uncompressed(entry), string.len()));
-            }
-        });
-        let (new, len) = new?;
-        drop(table.replace(table.find(read.hash, new.as_ref().key())?, new));
-        Some(len)
     }
 }
 
@@ -454,6 +615,11 @@ fn string_or_packed_hash<'a>(entry: EntryRef<'a>, trailer: &'a mut [u8; TRAILER_
         }
         value => value.as_string(),
     }
+}
+
+/// The length of the entry's [`compression_candidate`].
+pub(crate) fn compressible_len(entry: EntryRef<'_>) -> Option<usize> {
+    compression_candidate(entry, &mut [0; TRAILER_LEN]).map(|string| string.len())
 }
 
 /// The entry's string, if it may be compressed, or has to be compressed anew.

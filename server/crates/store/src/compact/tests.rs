@@ -5,7 +5,7 @@ use std::{borrow::Cow, cell::Cell};
 use super::*;
 use crate::{
     keyspace::{CommandContext, Keyspace, Ttl},
-    observer::NoObserver,
+    observer::{EventClass, NoObserver},
     rdb::{Format, file::RecordBuffer},
     types::{hash::Hash, limits::EncodingLimits},
 };
@@ -60,14 +60,25 @@ fn user_key_and_value(number: usize) -> (String, Vec<u8>) {
     (format!("user:{number}"), record(1, number))
 }
 
-/// Compacts the whole store once for each second of virtual time in `seconds`.
+/// Does all of the compactor's work, once for each second of virtual time in `seconds`. Defragmentation gets one round.
 fn run_compaction_rounds(compactor: &mut Compactor<'_>, task: CompactionTask, seconds: Range<u64>) {
-    for now_ms in seconds.map(|second| second * 1000) {
-        for _ in 0..ADDRESS_STRIPES {
-            while !compactor.step(task, now_ms).ends_pass {}
+    for second in seconds {
+        compactor.assign(task, second * 1000);
+        while compactor.has_strings_to_compress() {
+            while compactor.compress_written() || compactor.walk() {}
         }
-        compactor.maintain(task, u64::MAX, now_ms);
+        (0..ADDRESS_STRIPES).for_each(|_| while compactor.walk() {});
+        compactor.decompress_hot_strings(u64::MAX);
     }
+}
+
+/// Fills the store with 3,000 users, and compresses them.
+fn compactor_of_users(store: &Store, task: CompactionTask) -> Compactor<'_> {
+    let mut compactor = Compactor::new(store, &NoDefragHints);
+    fill(store, 0..3000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, task, 0..1);
+    compactor.take_work();
+    compactor
 }
 
 fn compression_ratio(store: &Store) -> f64 {
@@ -93,6 +104,68 @@ fn strings_shrink_and_are_read_as_before() {
     assert_eq!(usage(&mut ks), before);
     drop(ks.flush(Some(0), &mut crate::slots::SlotMask::all()));
     assert_eq!(store.savings(), Savings::default());
+}
+
+#[test]
+fn each_way_to_write_costs_the_compactor_one_visit() {
+    let store = Store::new(1);
+    let mut compactor = compactor_of_users(&store, TASK);
+    let mut ks = keyspace(&store);
+    let value = record(1, 0);
+
+    fill(&store, 2900..3100, user_key_and_value);
+    fill(&store, 2900..3100, user_key_and_value);
+    fill(&store, 0..100, |number| (format!("short:{number}"), b"1".to_vec()));
+    with_key(&mut ks, "user:restored", |ks, key| {
+        ks.put_object(key, Object::Hash(session_key_and_hash(1).1), Ttl::Clear)
+    });
+    with_key(&mut ks, "user:edited", |ks, key| {
+        ks.collection_or_insert::<Hash>(key).unwrap().insert(b"field", &value, 0, &EncodingLimits::default());
+        ks.notify_change(key, EventClass::HASH, "hset");
+    });
+    // So many keys divide the table of a whole database.
+    ks.select_db(8);
+    for (name, value) in (0..3000).map(user_key_and_value) {
+        with_key(&mut ks, &name, |ks, key| ks.put_string(key, &value, Ttl::Clear));
+    }
+    assert!(store.compression_backlog_bytes() > 1_000_000);
+
+    run_compaction_rounds(&mut compactor, TASK, 1..5);
+    assert_eq!(compactor.take_work().visited, 200 + 2 + 3000);
+    assert_eq!(store.savings().values, 3100 + 2 + 3000);
+    assert_eq!(store.compression_backlog_bytes(), 0);
+}
+
+#[test]
+fn walk_finds_the_strings_that_the_queue_has_missed() {
+    let store = Store::new(1);
+    let task = CompactionTask { limit_bytes: 32 << 20, ..TASK };
+    let mut compactor = compactor_of_users(&store, task);
+
+    fill(&store, 3000..12_000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, task, 1..2);
+    assert!(compactor.take_work().passes > 0, "the queue has overflowed");
+    assert_eq!(store.savings().values, 12_000);
+
+    for strings in [CompressionScope::None, CompressionScope::OfReplicas] {
+        compactor.assign(CompactionTask { strings, ..task }, 2000);
+        fill(&store, 0..10, user_key_and_value);
+        run_compaction_rounds(&mut compactor, CompactionTask { strings, ..task }, 2..3);
+        assert_eq!(store.savings().values, 11_990);
+        run_compaction_rounds(&mut compactor, task, 2..3);
+        assert_eq!(store.savings().values, 12_000);
+    }
+}
+
+#[test]
+fn few_long_strings_get_a_dictionary_before_they_fill_the_node() {
+    let store = Store::new(1);
+    let task = CompactionTask { limit_bytes: 32 << 20, ..TASK };
+    let mut compactor = compactor_of_users(&store, task);
+
+    fill(&store, 0..20, |number| (format!("page:{number}"), record(2, number).repeat(400)));
+    run_compaction_rounds(&mut compactor, task, 1..2);
+    assert_eq!(store.savings().values, 3020);
 }
 
 #[test]
@@ -123,14 +196,12 @@ fn write_between_copy_and_replacement_is_kept() {
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 0..2);
     fill(&store, 0..1, user_key_and_value);
-    let mut batch = Batch::default();
-    while batch.strings.is_empty() {
-        compactor.visit_next_buckets(TASK, 2000, &mut batch, &mut StepStats::default());
-    }
+    let key = store.compaction.written.take()[0];
+    let (family, _) = compactor.copy_string(key).unwrap();
     let mut newer = user_key_and_value(0).1;
     newer[100] ^= 1;
     fill(&store, 0..1, |number| (user_key_and_value(number).0, newer.clone()));
-    assert_eq!(compactor.compress(batch, store.key(0, b"user:0").shard(), 0), 0);
+    assert_eq!(compactor.encode_and_replace(key, family), None);
     assert_eq!(get(&mut keyspace(&store), "user:0"), newer);
 }
 
@@ -143,7 +214,8 @@ fn string_that_is_read_often_becomes_plain_if_there_is_room() {
     for (room_bytes, stays_compressed) in [(100, true), (1000, false)] {
         (0..100).for_each(|_| drop(get(&mut ks, "user:5")));
         (0..3000).for_each(|number| drop(get(&mut ks, &user_key_and_value(number).0)));
-        compactor.maintain(TASK, room_bytes, 2000);
+        compactor.assign(TASK, 2000);
+        compactor.decompress_hot_strings(room_bytes);
         assert_eq!(is_compressed(&mut ks, "user:5"), stays_compressed);
     }
     run_compaction_rounds(&mut compactor, TASK, 3..4);
@@ -170,6 +242,24 @@ fn random_bytes_get_no_dictionary_and_do_not_spoil_other_strings() {
     let mut ks = keyspace(&store);
     assert!((0..6000).step_by(2).all(|number| is_compressed(&mut ks, &user_key_and_value(number).0)));
     assert_eq!(store.savings().dictionaries, 1);
+}
+
+#[test]
+fn few_strings_are_tried_while_a_family_does_not_shrink() {
+    let store = Store::new(1);
+    let mut compactor = compactor_of_users(&store, TASK);
+    let mut ks = keyspace(&store);
+
+    fill(&store, 3000..7000, |number| (format!("user:{number}"), incompressible_bytes(number)));
+    run_compaction_rounds(&mut compactor, TASK, 0..1);
+    let has_failed =
+        |number: &usize| with_key(&mut ks, &format!("user:{number}"), |ks, key| ks.peek(key).unwrap().is_raw());
+    let tried = (3000..7000).filter(has_failed).count();
+    assert!((100..500).contains(&tried), "{tried}");
+
+    fill(&store, 3000..7000, user_key_and_value);
+    run_compaction_rounds(&mut compactor, TASK, 0..1);
+    assert!(store.savings().values > 6600, "{:?}", store.savings());
 }
 
 #[test]
@@ -312,12 +402,14 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
         });
     }
     assert!((0..100).all(|_| is_intact(&mut ks, 10) && is_intact(&mut ks, 11)));
-    compactor.maintain(TASK, u64::MAX, 3000);
+    run_compaction_rounds(&mut compactor, TASK, 3..4);
     assert_eq!(store.savings().values, 1998, "hot hashes are plain, and changed ones are not");
     (0..2000).for_each(|_| with_key(&mut ks, "session:0", |ks, key| drop(ks.collection_mut::<Hash>(key))));
     assert_eq!(store.savings().values, 1997, "a hash with many writes is plain");
     run_compaction_rounds(&mut compactor, TASK, 4..5);
-    assert_eq!(store.savings().values, 1998);
+    assert_eq!(store.savings().values, 1997, "and stays so for a minute");
+    run_compaction_rounds(&mut compactor, TASK, 70..71);
+    assert_eq!(store.savings().values, 2000);
     assert!((0..2000).all(|number| is_intact(&mut ks, number)));
     assert_eq!(save(&mut ks, 100..200), saved_bytes);
 }

@@ -91,6 +91,7 @@ impl<'s> Keyspace<'s> {
         if let Some(deadline_ms) = field_deadline_ms {
             self.note_field_deadline(key, deadline_ms);
         }
+        self.queue_for_compression(key);
     }
 
     /// Records for the expiry sweep that a field of the hash at `key` expires at `deadline_ms`. Every command that sets

@@ -1,6 +1,9 @@
 //! Locks and releases shards.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
 use super::*;
 use crate::BUSY_CHECK_INTERVAL;
@@ -106,7 +109,7 @@ impl<'s> Keyspace<'s> {
             match self.store.lock_for(shard, BUSY_CHECK_INTERVAL) {
                 Some(guard) => return Ok(guard),
                 None if self.store.is_script_overdue() => return Err(Busy),
-                None => {}
+                None => _ = self.store.long_shard_waits.fetch_add(1, Relaxed),
             }
         }
     }

@@ -38,7 +38,7 @@ use self::{
 pub use crate::entry::OwnedValue;
 use crate::{
     SHARDS, Store,
-    compact::hot::{CompressedRead, READS_PER_REPORT},
+    compact::{self, hot::READS_PER_REPORT, written::KeyHandle},
     entry::{EMBEDDED_LEN_MAX, EntryBox, EntryRef, Marks, Payload, Value},
     key::Key,
     object::{CollectionType, Kind, Object, WrongType},
@@ -423,9 +423,27 @@ impl<'s> Keyspace<'s> {
     #[cold]
     fn note_compressed_read(&self, key: &Key<'_>) {
         if self.next_random() < u64::MAX / READS_PER_REPORT {
-            let read = CompressedRead { hash: key.hash, shard: key.shard() as u16, db: self.command_context.db as u8 };
-            self.store.compaction.reports.add(read);
+            self.store.compaction.reports.add(self.handle_of(key));
         }
+    }
+
+    /// Reports a new value to the compactor, if the node is full enough to compress.
+    #[inline]
+    fn queue_for_compression(&self, key: &Key<'_>) {
+        if self.store.compaction.written.is_open() {
+            self.queue_if_compressible(key);
+        }
+    }
+
+    #[inline(never)]
+    fn queue_if_compressible(&self, key: &Key<'_>) {
+        if let Some(len) = self.peek_including_expired(key).and_then(compact::compressible_len) {
+            self.store.compaction.written.push(self.handle_of(key), len);
+        }
+    }
+
+    fn handle_of(&self, key: &Key<'_>) -> KeyHandle {
+        KeyHandle { shard: key.shard() as u16, db: self.command_context.db as u8, hash: key.hash }
     }
 
     /// The initial access clock of a new entry: the present second or, under LFU, the minute and the initial counter.
@@ -562,6 +580,9 @@ impl<'s> Keyspace<'s> {
                 || !class.intersects(EventClass::GENERIC | EventClass::EXPIRED | EventClass::EVICTED))
         {
             self.invalidate_tokens(key);
+        }
+        if class == EventClass::HASH {
+            self.queue_for_compression(key);
         }
         self.signal_modified_as(key, change_kind_of_event(event));
         self.sample_change(key, class, event);

@@ -1,7 +1,10 @@
 //! Stores strings, in place if the entry's block has room.
 
 use super::{EntryBox, Key, Keyspace, Location, Marks, Payload, Ttl, WrongType};
-use crate::compressed::{Compressed, PLAIN_LEN_MAX};
+use crate::{
+    compact::COMPRESSIBLE_LEN_MIN,
+    compressed::{Compressed, PLAIN_LEN_MAX},
+};
 
 impl Keyspace<'_> {
     /// Stores a string, and replaces any old value.
@@ -10,6 +13,9 @@ impl Keyspace<'_> {
         match self.locate_and_touch(key) {
             Some(place) => self.overwrite(key, place, value, ttl),
             None => self.insert_string(key, value, ttl),
+        }
+        if value.len() >= COMPRESSIBLE_LEN_MIN {
+            self.queue_for_compression(key);
         }
     }
 

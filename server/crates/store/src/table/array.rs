@@ -153,11 +153,22 @@ impl BucketArray {
     /// Finds an entry from `hash` alone, without comparing keys: by its home bucket and its tag (one byte of the hash).
     /// Considers only entries whose eviction state contains the bits of `mark`.
     pub(crate) fn find_by_tag_and_meta(&self, hash: u64, mark: u8) -> Option<Location> {
+        self.find_by_tag(hash, |place| self.buckets[place.bucket].meta(place.lane) & mark == mark)
+    }
+
+    /// Finds an entry whose key has this hash.
+    pub(crate) fn find_by_hash(&self, hash: u64) -> Option<Location> {
+        self.find_by_tag(hash, |place| self.hash(self.entry(place).key()) == hash)
+    }
+
+    #[inline]
+    fn find_by_tag(&self, hash: u64, is_wanted: impl Fn(Location) -> bool) -> Option<Location> {
         let mut at = home_bucket_index(hash, self.buckets.len());
         for _ in 0..self.buckets.len() {
             let bucket = &self.buckets[at];
-            if let Some(lane) = bucket.matches(Bucket::tag_of(hash)).find(|&lane| bucket.meta(lane) & mark == mark) {
-                return Some(Location { bucket: at, lane });
+            let mut places = bucket.matches(Bucket::tag_of(hash)).map(|lane| Location { bucket: at, lane });
+            if let Some(place) = places.find(|&place| is_wanted(place)) {
+                return Some(place);
             }
             if !bucket.overflowed() {
                 return None;

@@ -92,6 +92,14 @@ impl Table {
         }
     }
 
+    /// Finds an entry whose key has this hash.
+    pub(crate) fn find_by_hash(&self, hash: u64) -> Option<Location> {
+        match &self.parts {
+            None => self.single.find_by_hash(hash),
+            Some(parts) => parts.search_in_part(hash, BucketArray::find_by_hash),
+        }
+    }
+
     #[inline]
     pub(crate) fn bucket(&self, index: usize) -> &Bucket {
         let (array, Location { bucket, .. }) = self.array_containing(Location { bucket: index, lane: 0 });

@@ -1,9 +1,17 @@
 //! What Linux offers beyond other Unix systems.
 
-use std::{ffi::CStr, fs, io, path::Path, sync::OnceLock, time::Duration};
+use std::{
+    ffi::CStr,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+    time::Duration,
+};
 
 use rustix::{net::SendFlags, param::page_size, thread::disable_transparent_huge_pages, time::ClockId};
 use socket2::Socket;
+
+use super::CpuQuota;
 
 /// A clock that cannot be set, and that also counts while the machine sleeps.
 pub const BOOT_CLOCK: ClockId = ClockId::Boottime;
@@ -12,7 +20,6 @@ pub const BOOT_CLOCK: ClockId = ClockId::Boottime;
 pub const NONBLOCKING_SEND_FLAGS: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
 /// The options of jemalloc:
-/// - `thp`: huge pages, because random access to a large heap spends most of its time on page table walks.
 /// - `dirty_decay_ms`, `muzzy_decay_ms`, `background_thread`: return freed pages to the system almost at once.
 /// - `narenas`: few arenas, because only an arena's own threads fill the gaps in its pages.
 /// - `cache_oblivious`: no extra page for each block from 16 KB on. That page would only let blocks start at different
@@ -20,17 +27,18 @@ pub const NONBLOCKING_SEND_FLAGS: SendFlags = SendFlags::DONTWAIT.union(SendFlag
 /// - `oversize_threshold`: blocks from 8 MB on stay in the normal arenas. In an arena of their own they would be
 ///   returned to the system at once, and cause page faults at every write.
 pub const ALLOCATOR_OPTIONS: &CStr =
-    c"thp:always,dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:true,narenas:4,\
-                                       cache_oblivious:false,oversize_threshold:0";
+    c"dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:true,narenas:4,cache_oblivious:false,oversize_threshold:0";
 
 /// The unit of times in /proc, in ms.
 const PROC_CLOCK_TICK_MS: u64 = 10;
 /// Version 1 of cgroups shows a number near 2⁶³ if there is no limit.
 const CGROUP_UNLIMITED_BYTES_MIN: u64 = 1 << 60;
 
-/// Allows or forbids huge pages for this process. Returns whether that has worked.
-pub fn allow_huge_pages(are_allowed: bool) -> bool {
-    disable_transparent_huge_pages(!are_allowed).is_ok()
+/// Turns transparent huge pages off for this process. The first write to one stops a worker until the kernel has cleared
+/// 2 MiB, which can take milliseconds in a virtual machine. They also make freed pages resident again.
+pub fn disable_huge_pages() {
+    // Best effort: the node also works with them.
+    let _ = disable_transparent_huge_pages(true);
 }
 
 /// Lowers the calling thread's priority to a third of a normal CPU share. With less, the thread could starve while it
@@ -93,38 +101,94 @@ pub fn container_memory_limit_bytes() -> Option<u64> {
     })
 }
 
-/// Reads the lowest cgroup memory limit under `root`. `cgroups` has lines as in `/proc/self/cgroup`. The paths in those
-/// lines need not exist, because a container may see its own cgroup as the root.
+/// The lowest CPU quota of the process's cgroup and its ancestors, as it is now.
+#[must_use]
+pub fn container_cpu_quota() -> Option<CpuQuota> {
+    read_cgroup_cpu_quota(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?)
+}
+
+/// The folders under `root` that may limit the process by a controller, in version 1 or 2 of cgroups. `cgroups` has
+/// lines as in `/proc/self/cgroup`. The folders need not exist, because a container may see its own cgroup as the root.
+fn cgroup_folders(root: &Path, cgroups: &str, controller: &str) -> impl Iterator<Item = PathBuf> {
+    let hierarchies = cgroups.lines().filter_map(move |line| match line.split_once(':')?.1.split_once(':')? {
+        ("", path) => Some((root.to_owned(), path)),
+        (names, path) => names.split(',').any(|name| name == controller).then(|| (root.join(controller), path)),
+    });
+    hierarchies.flat_map(|(mount, path)| {
+        Path::new(path.trim_start_matches('/')).ancestors().map(move |folder| mount.join(folder))
+    })
+}
+
 fn read_cgroup_memory_limit(root: &Path, cgroups: &str) -> Option<u64> {
-    let files = cgroups.lines().filter_map(|line| match line.split_once(':')?.1.split_once(':')? {
-        ("", path) => Some((root.to_owned(), path, ["memory.max", "memory.high"].as_slice())),
-        (names, path) if names.split(',').any(|name| name == "memory") => {
-            Some((root.join("memory"), path, ["memory.limit_in_bytes"].as_slice()))
-        }
+    cgroup_folders(root, cgroups, "memory")
+        .flat_map(|folder| ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|name| folder.join(name)))
+        .filter_map(|file| read_number(&file))
+        .min()
+        .filter(|bytes| *bytes < CGROUP_UNLIMITED_BYTES_MIN)
+}
+
+fn read_cgroup_cpu_quota(root: &Path, cgroups: &str) -> Option<CpuQuota> {
+    // A pod and its container often have the same quota, and either of them may be the one that is throttled.
+    cgroup_folders(root, cgroups, "cpu")
+        .filter_map(|folder| read_own_cpu_quota(&folder))
+        .reduce(|a, b| CpuQuota { cores: a.cores.min(b.cores), throttled: a.throttled + b.throttled })
+}
+
+/// The quota of one cgroup. Without one, its files say `max` or `-1`.
+fn read_own_cpu_quota(folder: &Path) -> Option<CpuQuota> {
+    let [quota_us, period_us] = match fs::read_to_string(folder.join("cpu.max")) {
+        Ok(text) => <[&str; 2]>::from(text.trim().split_once(' ')?).map(|number| number.parse().ok()),
+        Err(_) => ["cpu.cfs_quota_us", "cpu.cfs_period_us"].map(|name| read_number(&folder.join(name))),
+    };
+    let cores = Some(quota_us? as f64 / period_us? as f64).filter(|cores| cores.is_normal())?;
+
+    let stat = fs::read_to_string(folder.join("cpu.stat")).unwrap_or_default();
+    let throttled = stat.lines().find_map(|line| match line.split_once(' ')? {
+        ("throttled_usec", us) => us.parse().ok().map(Duration::from_micros),
+        ("throttled_time", ns) => ns.parse().ok().map(Duration::from_nanos),
         _ => None,
     });
-    let mut limits = Vec::new();
-    for (mount, path, names) in files {
-        for folder in Path::new(path.trim_start_matches('/')).ancestors() {
-            let texts = names.iter().filter_map(|name| fs::read_to_string(mount.join(folder).join(name)).ok());
-            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
-        }
-    }
-    limits.into_iter().min().filter(|bytes| *bytes < CGROUP_UNLIMITED_BYTES_MIN)
+    Some(CpuQuota { cores, throttled: throttled.unwrap_or_default() })
+}
+
+fn read_number(file: &Path) -> Option<u64> {
+    fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn put_file(path: &Path, text: &str) {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    #[test]
+    fn lowest_cpu_quota_of_a_cgroup_and_its_parents_applies() {
+        let root = tempfile::tempdir().unwrap();
+        let put = |path: &str, text: &str| put_file(&root.path().join(path), text);
+        let quota = |cores, ms| Some(CpuQuota { cores, throttled: Duration::from_millis(ms) });
+
+        put("pod/container/cpu.max", "max 100000\n");
+        put("cpu/cpu.cfs_quota_us", "-1\n");
+        put("cpu/cpu.cfs_period_us", "100000\n");
+        assert_eq!(read_cgroup_cpu_quota(root.path(), "4:cpu,cpuacct:/docker/1\n0::/pod/container\n"), None);
+
+        put("pod/container/cpu.max", "200000 100000\n");
+        put("pod/cpu.max", "25000 50000\n");
+        put("pod/cpu.stat", "nr_throttled 2\nthrottled_usec 7000\n");
+        assert_eq!(read_cgroup_cpu_quota(root.path(), "0::/pod/container\n"), quota(0.5, 7));
+
+        put("cpu/cpu.cfs_quota_us", "150000\n");
+        put("cpu/cpu.stat", "nr_throttled 2\nthrottled_time 9000000\n");
+        assert_eq!(read_cgroup_cpu_quota(root.path(), "5:cpuset:/\n4:cpu,cpuacct:/docker/1\n"), quota(1.5, 9));
+    }
+
     #[test]
     fn lowest_memory_limit_of_a_cgroup_and_its_parents_applies() {
         let root = tempfile::tempdir().unwrap();
-        let put = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
+        let put = |path: &str, text: &str| put_file(&root.path().join(path), text);
         put("pod/container/memory.max", "max\n");
         put("memory/memory.limit_in_bytes", "9223372036854771712\n");
         assert_eq!(read_cgroup_memory_limit(root.path(), "4:memory:/docker/1\n0::/pod/container\n"), None);

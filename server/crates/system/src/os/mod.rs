@@ -12,6 +12,15 @@ pub use self::linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use self::portable::*;
 
+/// A container's limit of CPU time.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct CpuQuota {
+    /// The CPU time that the container may use, divided by the elapsed time. Above zero.
+    pub cores: f64,
+    /// How long the kernel has stopped the container for exceeding that, summed over the processors.
+    pub throttled: std::time::Duration,
+}
+
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::time::{Duration, Instant};

@@ -14,17 +14,15 @@ pub const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 /// Flags for a `send` that does not block. `NOSIGNAL` is not needed, because Rust programs ignore SIGPIPE.
 pub const NONBLOCKING_SEND_FLAGS: SendFlags = SendFlags::DONTWAIT;
 
-/// The options of jemalloc, without huge pages and without a background thread.
+/// The options of jemalloc, without a background thread.
 pub const ALLOCATOR_OPTIONS: &CStr =
     c"dirty_decay_ms:200,muzzy_decay_ms:0,background_thread:false,narenas:4,cache_oblivious:false,oversize_threshold:0";
 
 /// Does nothing: outside Linux, `nice` would lower the priority of the whole process.
 pub fn lower_thread_priority() {}
 
-/// Returns `false`: the system decides about huge pages.
-pub fn allow_huge_pages(_are_allowed: bool) -> bool {
-    false
-}
+/// Does nothing: the system decides about huge pages.
+pub fn disable_huge_pages() {}
 
 /// Does nothing. A silent peer is found later, by keepalive probes and by gossip.
 ///
@@ -62,5 +60,11 @@ pub fn machine_memory_bytes() -> Option<u64> {
 /// Always `None`: only Linux has cgroups, from which a container's memory limit is read.
 #[must_use]
 pub fn container_memory_limit_bytes() -> Option<u64> {
+    None
+}
+
+/// Always `None`: only Linux has cgroups.
+#[must_use]
+pub fn container_cpu_quota() -> Option<super::CpuQuota> {
     None
 }

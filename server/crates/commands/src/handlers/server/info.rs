@@ -8,7 +8,7 @@ use std::{
 
 use rondache_clients::{client::ClientFacts, hub::channels::SubscriptionKind};
 use rondache_config::{parameters, settings::EvictionPolicy, shield::show_prefix, sizes::human_size};
-use rondache_node::{Node, report::stats::WorkerStats};
+use rondache_node::{Node, report::stats::WorkerStats, state::waits::WaitCause};
 use rondache_request::{REDIS_VERSION, args::Args, error::CommandResult, table};
 use rondache_store::databases::DbSize;
 use rondache_system::{clock, os};
@@ -265,7 +265,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("compression_saved_bytes_human", human_size(savings.saved_bytes()));
     report.field("compression_ratio", format_args!("{:.2}", ratio(savings.plain_bytes, savings.stored_bytes).max(1.0)));
     report.field("compression_dictionaries", savings.dictionaries);
-    report.field("compression_behind", u8::from(ctx.node.memory.is_compression_behind()));
+    report.field("compression_behind", u8::from(ctx.node.memory.is_compression_behind(&ctx.node.store)));
     let (pending, freed) = ctx.node.memory.lazy_free_counts();
     report.field("lazyfree_pending_objects", pending);
     report.field("lazyfreed_objects", freed);
@@ -301,6 +301,10 @@ fn stats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("evicted_clients", node.stats.clients_evicted());
     report.field("active_defrag_hits", node.memory.compaction.moved_blocks());
     report.field("compaction_cpu_milliseconds", node.memory.compaction.busy_ms());
+    report.field("compaction_visited_entries", node.memory.compaction.visited_entries());
+    for cause in WaitCause::ALL {
+        report.field(&format!("wait_{}_milliseconds", cause.name()), node.wait_time(cause).as_millis());
+    }
     report.field("ttls_jittered", sum(&|worker| worker.ttls_jittered.get()) + batch.ttls_jittered);
     report.field("merged_reads", sum(&|worker| worker.merged_reads.get()));
     report.field("keyspace_hits", sum(&|worker| worker.hits.get()) + batch.hits);

@@ -28,6 +28,7 @@ use rondache_store::{
 use rondache_system::{
     clock,
     disk::{self, WritableFile},
+    quota::{self, Priority},
 };
 
 use super::{
@@ -260,6 +261,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
     node.snapshots.expect_keys(total);
     let (mut unsynced, mut logged_at, mut has_more) = (0, Instant::now(), true);
     while has_more {
+        let began = Instant::now();
         while has_more && records.bytes_len() < WRITE_LEN {
             has_more = snapshot.step(&mut records).map_err(io::Error::other)?;
         }
@@ -272,6 +274,9 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         writer.write(&mut std::mem::take(&mut ahead))?;
         node.memory.publish_thread_usage();
         node.snapshots.note_keys_saved(writer.key_count());
+        if !is_last {
+            std::thread::sleep(quota::rest_after(began.elapsed(), Priority::Required));
+        }
         if unsynced >= BYTES_PER_FSYNC {
             unsynced = 0;
             file.sync()?;

@@ -33,10 +33,7 @@ use rondache_commands::executor::{
     room::evict_in_steps,
 };
 use rondache_config::settings::OutputLimit;
-use rondache_memory::{
-    budget::{InFlightCharge, SMALL_BUFFER_BYTES_MAX},
-    compaction::THROTTLED_READ_BYTES_MIN,
-};
+use rondache_memory::budget::{InFlightCharge, SMALL_BUFFER_BYTES_MAX};
 use rondache_node::{
     Node,
     session::{Session, transaction::forget_watch},
@@ -58,6 +55,9 @@ const READ_BUFFER_RETAINED_MAX: usize = 16 * 1024;
 
 /// If a worker's reply buffer is larger than this, it is freed after the batch.
 const REPLY_BUFFER_RETAINED_MAX: usize = 4 * 1024 * 1024;
+
+/// After reading this many bytes at once, a connection with more input lets the others run first.
+const YIELD_AFTER_READ_BYTES: u64 = 4096;
 
 /// After publishing this many bytes, a client waits for the other nodes to catch up.
 const PUBLISH_THROTTLE_BYTES: usize = 32 * 1024;
@@ -173,7 +173,7 @@ impl Connection {
                 return;
             }
             let received = self.session.client.received_bytes() - received_before;
-            if received >= THROTTLED_READ_BYTES_MIN
+            if received >= YIELD_AFTER_READ_BYTES
                 || self.published_bytes >= PUBLISH_THROTTLE_BYTES
                 || !self.read_ahead.is_empty()
             {
@@ -201,7 +201,6 @@ impl Connection {
 
     /// Slows a client that sends or publishes much, so that other clients need not wait.
     async fn throttle_heavy_client(&mut self) {
-        self.node.memory.await_defragmentation().await;
         if self.published_bytes >= PUBLISH_THROTTLE_BYTES {
             self.published_bytes = 0;
             self.node.shutdown.run_until_cancelled(self.node.hub.broadcasts.wait_for_backlog_to_drain()).await;

@@ -15,8 +15,8 @@ use crate::{
 };
 
 /// A write to a compressed hash normally recompresses it. Otherwise writing to all hashes once could triple the node's
-/// memory. But one write in this many, chosen at random, leaves the hash uncompressed. So a hash that is written often
-/// soon stops paying for recompression.
+/// memory. But one write in this many, chosen at random, leaves the hash uncompressed, and makes it hot. So a hash that
+/// is written often soon stops paying for recompression.
 const SKIP_RECOMPRESSION_ONE_IN: u64 = 128;
 
 /// A mutably borrowed collection. Dropping this guard writes the changes back to the store.
@@ -148,6 +148,10 @@ impl<'s> Keyspace<'s> {
         place: Location,
     ) -> Result<CollectionMut<'_, 's, T>, WrongType> {
         let may_turn_plain = self.next_random() > u64::MAX - u64::MAX / SKIP_RECOMPRESSION_ONE_IN;
+        if may_turn_plain && self.db_mut(key).table.entry(place).is_compressed() {
+            self.store.compaction.reports.add_as_hot(self.handle_of(key));
+        }
+
         let table = &mut self.db_mut(key).table;
         let entry = table.entry(place);
         let copy = match entry.value() {
