@@ -453,7 +453,7 @@ class KeptKeys(Case):
         with self.harmless(node, may_evict=True, prefix="session"):
             client.fill("page", range(10), ten_kilobytes)
         self.assertGreater(self.evicted(), 3000)
-        # A search through the kept keys for each eviction takes half a minute.
+        # A search through the kept keys would cost milliseconds for each eviction.
         self.assertLess(node.info("used_cpu_user"), 5)
 
     def test_kept_keys_fill_half_and_the_cache_and_pops_go_on(self):
