@@ -33,10 +33,9 @@ impl Cgroup {
     pub fn create(name: &str, limits: Limits) -> Result<Self> {
         let mut cgroup = Self::default();
 
-        if let Some(cores) = limits.cpu_cores {
-            let folder = cgroup.add_controller("cpu", name)?;
-            let file = if is_version_2() { "cpu.max" } else { "cpu.cfs_quota_us" };
-            write(&folder.join(file), &format!("{:.0}", cores * CPU_PERIOD_US))?;
+        if limits.cpu_cores.is_some() {
+            cgroup.add_controller("cpu", name)?;
+            cgroup.set_quota(limits.cpu_cores)?;
         }
 
         if let Some(bytes) = limits.memory_bytes {
@@ -51,6 +50,18 @@ impl Cgroup {
         }
 
         Ok(cgroup)
+    }
+
+    /// Changes the CPU quota of a cgroup that was created with one. `None` lifts it.
+    ///
+    /// # Errors
+    /// The kernel refuses the value.
+    pub fn set_quota(&self, cores: Option<f64>) -> Result<()> {
+        let (name, unlimited) = if is_version_2() { ("cpu.max", "max") } else { ("cpu.cfs_quota_us", "-1") };
+        let quota = cores.map_or(unlimited.to_owned(), |cores| format!("{:.0}", cores * CPU_PERIOD_US));
+
+        let files = self.folders.iter().map(|folder| folder.join(name));
+        files.filter(|file| file.exists()).try_for_each(|file| write(&file, &quota))
     }
 
     fn add_controller(&mut self, controller: &str, name: &str) -> Result<PathBuf> {

@@ -133,6 +133,18 @@ impl Deployment {
         self.members.iter().map(|member| member.cgroup.throttled_periods()).sum()
     }
 
+    /// Lifts the CPU quota while `work` runs.
+    ///
+    /// # Errors
+    /// `work` fails, or the kernel refuses the change.
+    pub fn without_quota(&self, work: impl FnOnce() -> Result<()>) -> Result<()> {
+        let set_quota = |cores| self.members.iter().try_for_each(|member| member.cgroup.set_quota(cores));
+
+        set_quota(None)?;
+        work()?;
+        set_quota(self.conditions.limits.cpu_cores)
+    }
+
     /// Succeeds if all processes still run.
     ///
     /// # Errors

@@ -65,7 +65,7 @@ impl Sample {
 }
 
 /// The cache under load.
-pub(super) struct Target<'a> {
+pub(crate) struct Target<'a> {
     addrs: &'a [SocketAddr],
     pids: Vec<u32>,
     deployment: Option<&'a Deployment>,
@@ -76,7 +76,7 @@ impl<'a> Target<'a> {
         Self { addrs, pids: pids.to_vec(), deployment: None }
     }
 
-    pub(super) fn started(deployment: &'a Deployment) -> Self {
+    pub(crate) fn started(deployment: &'a Deployment) -> Self {
         let pids = deployment.servers().map(|server| server.pid).collect();
         Self { addrs: deployment.entries(), pids, deployment: Some(deployment) }
     }
@@ -95,7 +95,7 @@ impl<'a> Target<'a> {
             rate: args.rate.into(),
         };
         if args.warm_up > 0 {
-            warm_up(&clients, &self.pids, database, &mut items, args.warm_up)?;
+            self.warm_up(&clients, database, &mut items, args.warm_up)?;
         }
 
         let items = items.take(args.rate as usize * args.seconds as usize);
@@ -122,6 +122,40 @@ impl<'a> Target<'a> {
         })
     }
 
+    /// Brings the cache near its steady state with `reads` of its workload, much faster than at the clients' rate.
+    ///
+    /// The reads come in bursts, which no CPU quota limits. Between them the processes get time for their background
+    /// work, such as compression.
+    pub(crate) fn warm_up(
+        &self,
+        clients: &Clients,
+        database: &Database,
+        items: &mut impl Iterator<Item = Item>,
+        reads: usize,
+    ) -> Result<()> {
+        let mut total = Window::default();
+        let mut read = |clients: &Clients, count| {
+            clients.run(database, items.by_ref().take(count), Duration::from_secs(1), |window| total.add(&window))
+        };
+
+        let pipelines = Clients { connections: 3, depth: WARM_UP_DEPTH, rate: f64::INFINITY, ..clients.clone() };
+        let idle_checks = WARM_UP_IDLE_CHECKS / self.pids.len().max(1) as u32;
+        let mut fill = || {
+            (0..WARM_UP_BURSTS).try_for_each(|_| {
+                read(&pipelines, reads / WARM_UP_BURSTS)?;
+                self.pids.iter().try_for_each(|pid| usage::wait_until_idle(*pid, idle_checks))
+            })
+        };
+        match self.deployment {
+            Some(deployment) => deployment.without_quota(fill)?,
+            None => fill()?,
+        }
+        read(clients, clients.rate as usize * LEAD_IN_S)?;
+
+        print_note(&format!("  warmed up, errors: {}", total.reads.errors_text()));
+        total.check_values()
+    }
+
     fn work(&self) -> Result<Work> {
         Ok(Work {
             cpu_ns: self.sum(usage::lifetime_cpu_ns)?,
@@ -138,30 +172,4 @@ impl<'a> Target<'a> {
         let primaries = self.deployment.map_or(&self.addrs[..1], Deployment::primaries);
         primaries.iter().map(|addr| Client::connect(*addr)?.dbsize()).sum()
     }
-}
-
-/// Brings a cache near its steady state with `reads` of its workload, much faster than at the clients' rate.
-///
-/// The reads come in bursts. Between them the processes get time for their background work, such as compression.
-pub(crate) fn warm_up(
-    clients: &Clients,
-    pids: &[u32],
-    database: &Database,
-    items: &mut impl Iterator<Item = Item>,
-    reads: usize,
-) -> Result<()> {
-    let mut total = Window::default();
-    let mut read = |clients: &Clients, count| {
-        clients.run(database, items.by_ref().take(count), Duration::from_secs(1), |window| total.add(&window))
-    };
-
-    let pipelines = Clients { connections: 3, depth: WARM_UP_DEPTH, rate: f64::INFINITY, ..clients.clone() };
-    for _ in 0..WARM_UP_BURSTS {
-        read(&pipelines, reads / WARM_UP_BURSTS)?;
-        pids.iter().try_for_each(|pid| usage::wait_until_idle(*pid, WARM_UP_IDLE_CHECKS / pids.len() as u32))?;
-    }
-    read(clients, clients.rate as usize * LEAD_IN_S)?;
-
-    print_note(&format!("  warmed up, errors: {}", total.reads.errors_text()));
-    total.check_values()
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-pub(super) use self::measure::warm_up;
-use self::measure::{Sample, Target};
+use self::measure::Sample;
+pub(super) use self::measure::Target;
 use crate::commands::servers::{ServerArgs, parse_bytes, with_memory_limit};
 use crate::error::{BenchError, Result};
 use crate::load::database::Database;

@@ -23,7 +23,7 @@ use clap::{Args, value_parser};
 
 use self::drift::Reading;
 use self::traffic::{PHASES, Traffic};
-use crate::commands::cache_aside::warm_up;
+use crate::commands::cache_aside::Target;
 use crate::commands::servers::{RONDACHE_NAME, parse_bytes};
 use crate::error::Result;
 use crate::load::database::Database;
@@ -94,7 +94,7 @@ pub fn run(args: &SoakArgs) -> Result<()> {
     print_line(&format!("nodes at {:?}, logs in {}", clients.addrs, args.logs.display()))?;
 
     let mut one_cycle = Traffic::new(0, args.warm_up);
-    let warmed_up = warm_up(&clients, &guard::pids(), database, &mut one_cycle, args.warm_up);
+    let warmed_up = Target::started(&cluster).warm_up(&clients, database, &mut one_cycle, args.warm_up);
     cluster.check_alive().and(warmed_up)?;
 
     let cycle = Duration::from_secs(60 * args.minutes) / CYCLES;
