@@ -65,7 +65,8 @@ impl Replication {
     pub(super) fn evict_for_replica(&self, outgoing: &Outgoing, share: u32, is_full: bool) {
         let share = f64::from(share) / f64::from(EVICTION_SHARE_ALL) / f64::from(self.stream_count);
         let stays_full = blocking::with_background_keyspace(&self.node, |ks, settings, rng| {
-            if share > 0.0 && self.node.memory.evict_for_replica(ks, settings, outgoing.to, share, rng) {
+            let has_room = share > 0.0 && self.node.memory.evict_for_replica(ks, settings, outgoing.to, share, rng);
+            if has_room && self.holds_its_share() {
                 self.node.cluster.problems.raise(
                     problems::ONE_TIME_PROBLEM_TTL,
                     "this node has room, but evicts keys because a member that replicates them is full".to_owned(),
@@ -74,11 +75,17 @@ impl Replication {
             }
             is_full && !pressure::can_evict_for_replica(ks, settings, outgoing.to)
         });
-        // `None` means that CLIENT PAUSE forbids eviction. A replica that is still full afterwards repeats its request.
+        // `None` means that this node may not evict now. A replica that is still full afterwards repeats its request.
         let stays_full = stays_full.unwrap_or(false);
         outgoing.set_replica_full(stays_full);
         if stays_full {
             self.node.memory.set_has_replica_out_of_memory(true);
         }
+    }
+
+    /// A node that joins or leaves has room only for the moment, which calls for no change of `maxmemory`.
+    fn holds_its_share(&self) -> bool {
+        let cluster = &self.node.cluster;
+        !cluster.control.is_leaving() && cluster.status.latest().is_none_or(|status| status.is_settled)
     }
 }
