@@ -42,7 +42,7 @@ pub struct UnackedWrite {
     pub nth: Option<usize>,
     /// Whether this node has lost one of the slots without handing it off. Then no replica will confirm the write.
     pub is_lost: bool,
-    /// Whether the client gets its reply even if the replicas are dropped, or do not confirm the write in time.
+    /// Whether the client gets its reply if the owner drops the replicas instead.
     pub is_optional: bool,
 }
 
@@ -121,10 +121,7 @@ impl UnackedWrite {
     ///   more.
     fn refresh_replicas(mut self, node: &Node) -> Vec<Self> {
         if self.is_optional {
-            let slot = self.written.slot;
-            node.store.with_slot_control(slot, |control| self.replicas.retain(|(to, _)| control.is_replicated_by(to)));
-            self.wanted = self.wanted.min(self.replicas.len());
-            return Vec::from_iter((self.wanted > 0).then_some(self));
+            return Vec::from_iter(self.without_dropped_replicas(node));
         }
         let mut slots = Vec::new();
         for written in std::iter::once(&self.written).chain(&self.others) {
@@ -147,10 +144,23 @@ impl UnackedWrite {
         }
         Self::group_by_replicas(slots.into_iter(), self.wanted, &self.reply, self.nth)
     }
+
+    /// Returns an optional write, unless it has no replica left to wait for. A slot that was taken from this node has
+    /// none either, but then the write is lost.
+    fn without_dropped_replicas(mut self, node: &Node) -> Option<Self> {
+        let WrittenSlot { slot, at } = self.written;
+        node.store.with_slot_control(slot, |control| {
+            self.is_lost = !control.owns_and_contains_write(at) && !control.was_write_handed_off(at);
+            self.replicas.retain(|(to, _)| control.is_replicated_by(to));
+        });
+
+        self.wanted = self.wanted.min(self.replicas.len());
+        (self.is_lost || self.wanted > 0).then_some(self)
+    }
 }
 
 /// Waits up to `patience` until enough replicas have confirmed the writes, or their slots are lost. Afterwards
-/// `unacked` contains the writes that were not confirmed, without the optional ones.
+/// `unacked` contains the writes that were not confirmed.
 pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>, patience: Duration) {
     unacked.retain(|write| !write.confirm_if_acked(node));
     if unacked.is_empty() {
@@ -173,7 +183,6 @@ pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>,
         lost.extend(unacked.extract_if(.., |write| write.is_lost));
     }
     unacked.append(&mut lost);
-    unacked.retain(|write| !write.is_optional);
 }
 
 /// Removes confirmed writes. Ready when none is left.
