@@ -63,8 +63,9 @@ pub struct Client {
     awaits_replies: AtomicBool,
     /// While a script blocks the client's worker, `net/standin.rs` replies to the client without access to its session.
     /// These bits record whether the commands handled there have ended, opened or failed the client's transaction
-    /// (MULTI). `standin.rs` defines the bits, and applies them to the session afterwards.
-    missed_multi_bits: AtomicU8,
+    /// (MULTI), and whether its input had to wait. `standin.rs` defines the bits, and applies them to the session
+    /// afterwards.
+    missed_steps: AtomicU8,
     /// Whether the client has any subscriptions.
     pub(crate) is_subscribed: AtomicBool,
     /// Whether the client's invalidations were redirected to a connection that has ended.
@@ -232,7 +233,7 @@ impl Clients {
             uses_tls: AtomicBool::new(false),
             is_plain: AtomicBool::new(false),
             awaits_replies: AtomicBool::new(false),
-            missed_multi_bits: AtomicU8::new(0),
+            missed_steps: AtomicU8::new(0),
             is_subscribed: AtomicBool::new(false),
             has_broken_redirect: AtomicBool::new(false),
             remote_wait: AtomicU8::new(0),
@@ -500,20 +501,20 @@ impl Client {
         self.has_broken_redirect.load(Ordering::Relaxed)
     }
 
-    /// What happened to the client's transaction while a script held up its worker.
+    /// What happened to the client's connection while a script held up its worker.
     #[inline]
-    pub fn missed_multi_bits(&self) -> u8 {
-        self.missed_multi_bits.load(Ordering::Relaxed)
+    pub fn missed_steps(&self) -> u8 {
+        self.missed_steps.load(Ordering::Relaxed)
     }
 
-    /// Replaces [`Self::missed_multi_bits`].
-    pub fn note_missed_multi_bits(&self, bits: u8) {
-        self.missed_multi_bits.store(bits, Ordering::Relaxed);
+    /// Replaces [`Self::missed_steps`].
+    pub fn note_missed_steps(&self, bits: u8) {
+        self.missed_steps.store(bits, Ordering::Relaxed);
     }
 
-    /// Returns [`Self::missed_multi_bits`], and clears them.
-    pub fn take_missed_multi_bits(&self) -> u8 {
-        self.missed_multi_bits.swap(0, Ordering::Relaxed)
+    /// Returns [`Self::missed_steps`], and clears them.
+    pub fn take_missed_steps(&self) -> u8 {
+        self.missed_steps.swap(0, Ordering::Relaxed)
     }
 
     /// Locks the facts for CLIENT LIST, to read or update them.

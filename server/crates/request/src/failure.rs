@@ -23,6 +23,9 @@ pub enum ForwardFailure {
     /// Too many bytes of requests wait for owners. Nothing was executed.
     #[error("TRYAGAIN Too many requests wait for slots that are changing their owners; nothing was executed")]
     TooManyWaitingRequests,
+    /// The write waited while its node was frozen or stalled, so its client may have given up. Nothing was executed.
+    #[error("TRYAGAIN This node was paused while the write waited, so the write may be outdated; nothing was executed")]
+    Late,
     /// The request was sent, and no reply came.
     #[error(
         "UNKNOWN The outcome of this command is not known: its slot's owner went away or did not answer in time, so the \
@@ -31,8 +34,8 @@ pub enum ForwardFailure {
     OutcomeUnknown,
     /// The write was executed, but too few replicas have confirmed it.
     #[error(
-        "UNKNOWN The command was executed, but fewer copies than write-acks asks for confirmed it in time: it is lost if its \
-         slot's owner dies before they have it"
+        "UNKNOWN The command was executed, but too few replicas confirmed it in time: it is lost if its slot's \
+         owner dies before they have it"
     )]
     Unconfirmed,
     /// The slot had fewer replicas than `write-acks` until the deadline. Nothing was executed.
@@ -70,6 +73,7 @@ impl ForwardFailure {
                 | Self::Down
                 | Self::TooManyWaitingRequests
                 | Self::TooFewReplicas
+                | Self::Late
                 | Self::Busy
         )
     }

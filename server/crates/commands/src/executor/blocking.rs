@@ -224,13 +224,13 @@ fn rerun_handler(
 }
 
 /// Runs `evict` outside any command, and then serves blocked clients and sends invalidations. Returns `None` without
-/// running it during CLIENT PAUSE, when no key may change.
+/// running it unless [`Node::may_remove_keys`] holds.
 pub fn with_background_keyspace<R>(
     node: &Node,
     evict: impl FnOnce(&mut Keyspace<'_>, &Settings, &mut fastrand::Rng) -> R,
 ) -> Option<R> {
     let now_ms = clock::unix_ms();
-    if node.pause.delays_writes(now_ms) {
+    if !node.may_remove_keys(now_ms) {
         return None;
     }
     node.stay_awake();

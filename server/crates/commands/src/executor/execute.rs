@@ -24,6 +24,7 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
+    failure::ForwardFailure,
     keys::{HashedKeys, SlotSet, Slots, append_shards_of_keys, first_slot_of, subcommand_or_own_spec, uses_all_slots},
     table,
 };
@@ -321,6 +322,10 @@ impl<'e, 's> Executor<'e, 's> {
         planned: &PreparedCommand<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
+        if self.is_late(session) && checks::is_refused_if_late(spec, &planned.args) {
+            return Err(ForwardFailure::Late.into());
+        }
+
         let is_redirected = session.is_redirected(&self.node.store);
         let reads_replica = self.conditions.reads_replicas
             && is_servable_by_replica(spec)

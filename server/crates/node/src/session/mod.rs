@@ -63,6 +63,9 @@ pub struct Session {
     pub remote: RemoteState,
     /// The state of reads that wait for other clients to load their keys from the origin.
     pub read_wait: OriginLoadWait,
+    /// No request that is running or waiting has arrived before this time, by the boot clock. If the node was away
+    /// since, their writes are [late](rondache_peers::routing::guard). `u64::MAX`: the requests cannot have waited.
+    pub input_since_ms: u64,
     /// Rate-limits `Node::record_cluster_incompatibility`, so that it records each command of this client at most once
     /// a second. Holds the second of the latest call (boot clock), the hashes of the commands recorded in it, and
     /// the number of all calls.
@@ -232,6 +235,7 @@ impl Session {
             pushes: PushState::default(),
             remote: RemoteState::default(),
             read_wait: OriginLoadWait::default(),
+            input_since_ms: u64::MAX,
             obstacles: Default::default(),
             is_plain: is_authenticated,
         }

@@ -162,10 +162,20 @@ impl Node {
     /// the coordinator can release them soon.
     pub fn record_freeze_guard_heartbeat(&self) {
         let now_ms = clock::boot_ms();
-        self.cluster.guard.record_heartbeat(now_ms);
+        if self.cluster.guard.record_heartbeat(now_ms) {
+            // Each connection must look at its socket now. Otherwise an idle client's next write would count as late.
+            self.clients.all().iter().for_each(|client| client.mailbox.wake_without_message());
+        }
+
         if !self.cluster.guard.may_run_requests(now_ms) {
             self.stay_awake();
         }
+    }
+
+    /// Whether background work may expire or evict keys. It may not during CLIENT PAUSE. Nor may it after a freeze,
+    /// until the slots are checked: another owner may have renewed the keys, and subscribers would get false events.
+    pub fn may_remove_keys(&self, now_unix_ms: u64) -> bool {
+        !self.pause.delays_writes(now_unix_ms) && self.cluster.guard.may_run_requests(clock::boot_ms())
     }
 
     /// Runs the timer that lets the node become idle and wakes its threads. Wakes them all at shutdown. Its thread must

@@ -33,6 +33,9 @@ use crate::report::stats::WorkerStats;
 /// all slots would have to be copied back to the node.
 const STALL_TIMEOUT_FACTOR: u64 = 3;
 
+/// A worker counts as unresponsive if its runtime has not run the heartbeat timer for this long.
+const UNRESPONSIVE_AFTER_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
+
 /// A gap between two heartbeats adds its length beyond this to the node's delay.
 const USUAL_GAP_MS_MAX: u64 = 2 * HEARTBEAT_INTERVAL_MS;
 /// The most that one gap adds, so that a single freeze makes no node slow.
@@ -54,11 +57,17 @@ pub enum Pace {
     TooSlow,
 }
 
+/// The signs of life of one worker.
+#[derive(Debug)]
+struct WatchedWorker {
+    stats: Arc<CachePadded<WorkerStats>>,
+    beat_ms: Arc<AtomicU64>,
+}
+
 /// The progress of all workers.
 #[derive(Debug, Default)]
 pub struct WorkerProgress {
-    /// Each worker's counters.
-    workers: Mutex<Vec<Arc<CachePadded<WorkerStats>>>>,
+    workers: Mutex<Vec<WatchedWorker>>,
     /// For how long a worker has been stalled, in ms. 0: no worker is stalled.
     stalled_ms: AtomicU64,
     /// Heartbeats of long-running scripts: see [`WorkerProgress::note_killable_script`].
@@ -71,6 +80,11 @@ pub struct WorkerProgress {
 }
 
 impl WorkerProgress {
+    /// Watches a worker, which stores the time of each heartbeat in `beat_ms`, by the boot clock.
+    pub fn register_worker(&self, stats: Arc<CachePadded<WorkerStats>>, beat_ms: Arc<AtomicU64>) {
+        self.workers.lock().push(WatchedWorker { stats, beat_ms });
+    }
+
     /// Measures how much the process was held up. One thread must call it every [`HEARTBEAT_INTERVAL_MS`].
     pub fn record_pace(&self, now_ms: u64) {
         let (before_ms, delay_ms) = (self.paced_ms.swap(now_ms, Relaxed), self.delay_ms.load(Relaxed));
@@ -111,6 +125,23 @@ impl WorkerProgress {
 }
 
 impl Node {
+    /// Whether a worker has missed its last heartbeats. It misses none while the node is idle.
+    #[must_use]
+    pub fn is_worker_unresponsive(&self, beat_ms: &AtomicU64, now_boot_ms: u64) -> bool {
+        let silent_ms = now_boot_ms.saturating_sub(beat_ms.load(Relaxed));
+        silent_ms.min(self.activity.awake_ms(now_boot_ms)) > UNRESPONSIVE_AFTER_MS
+    }
+
+    /// Whether neither the process nor one of its workers is being held up.
+    #[must_use]
+    pub fn runs_well(&self, now_boot_ms: u64) -> bool {
+        let is_unresponsive = |worker: &WatchedWorker| self.is_worker_unresponsive(&worker.beat_ms, now_boot_ms);
+
+        self.progress.pace() == Pace::Normal
+            && self.cluster.guard.may_run_requests(now_boot_ms)
+            && !self.progress.workers.lock().iter().any(is_unresponsive)
+    }
+
     /// Whether the node takes no part in its cluster, because it is too slow. It takes part again in order to leave.
     #[must_use]
     pub fn is_withdrawn(&self) -> bool {
@@ -135,13 +166,13 @@ impl Node {
 
 /// Increments a heartbeat counter, which shows that a worker's runtime executes its tasks. Runs on that worker until it
 /// ends.
-pub async fn run_worker_heartbeat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, on_beat: impl Fn()) {
-    node.progress.workers.lock().push(stats.clone());
+pub async fn run_worker_heartbeat(node: Arc<Node>, stats: Arc<CachePadded<WorkerStats>>, beat_ms: Arc<AtomicU64>) {
+    node.progress.register_worker(stats.clone(), beat_ms.clone());
     let mut ticks = node.activity.ticks(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
     loop {
         ticks.tick().await;
         stats.beats.add(1);
-        on_beat();
+        beat_ms.store(clock::boot_ms(), Relaxed);
     }
 }
 
@@ -161,7 +192,7 @@ impl StallWatch {
         let workers = progress.workers.lock();
         self.seen.resize(workers.len(), ([0; 2], 0));
         let mut looks_max = 0;
-        for (stats, (seen, looks)) in workers.iter().zip(&mut self.seen) {
+        for (WatchedWorker { stats, .. }, (seen, looks)) in workers.iter().zip(&mut self.seen) {
             // Executed commands count as progress, too: under load, a worker's heartbeat timer may fire late.
             let now = [stats.beats.get() + progress.script_beats.load(Relaxed) + evictions, stats.executed.get()];
             *looks = if now == *seen { *looks + 1 } else { 0 };
@@ -199,6 +230,8 @@ impl StallWatch {
             STALL_TIMEOUT_FACTOR * suspicion_ms
         );
         while is_stalled() {
+            // The worker continues before this thread does, and must then refuse the writes behind its slow command.
+            node.cluster.guard.record_absence(clock::boot_ms());
             thread::sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
         }
         tracing::warn!("the worker makes progress again, and the node continues");
@@ -215,7 +248,8 @@ mod tests {
     #[test]
     fn stalled_worker_is_detected_until_it_continues() {
         let workers: [Arc<CachePadded<WorkerStats>>; 2] = Default::default();
-        let progress = WorkerProgress { workers: Mutex::new(workers.to_vec()), ..WorkerProgress::default() };
+        let progress = WorkerProgress::default();
+        workers.iter().for_each(|stats| progress.register_worker(stats.clone(), Arc::default()));
         let mut watch = StallWatch::default();
         let mut look = |beating: &[usize]| {
             beating.iter().for_each(|worker| workers[*worker].beats.add(1));

@@ -4,6 +4,16 @@
 //! The cluster's thread sends heartbeats. Before a worker executes a batch, it checks the age of the last heartbeat, by
 //! a clock that also runs while the machine sleeps. If it is too old, requests wait until the coordinator has
 //! checked the slots after the end of that gap.
+//!
+//! A write that has waited through a long gap is *late*, and never runs. Its client may have timed out, repeated it at
+//! another node, and deleted the key since. No socket says when its bytes arrived, so each source of requests keeps a
+//! lower bound, which it raises to [`FreezeGuard::away_until_ms`] whenever it finds no input waiting:
+//!
+//! ```text
+//!               away until here ┐       ┌ the connection has no input waiting
+//! ───────░░░░░░░░░░░░░░░░░░░░░░░┴───────┴─────────►
+//!           SET: late             SET: late   SET: runs
+//! ```
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,8 +22,11 @@ use tokio::sync::Notify;
 /// Milliseconds between two heartbeats of the cluster's thread.
 pub const HEARTBEAT_INTERVAL_MS: u64 = 100;
 
+/// An arrival time that is late even if the node was never away.
+pub const ALWAYS_LATE_MS: u64 = 0;
+
 /// Holds back requests after this node was frozen, until it has checked that it still owns its slots.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct FreezeGuard {
     /// The highest allowed age of a heartbeat in ms. 0: the guard is off, as on a single node.
     gap_max_ms: AtomicU64,
@@ -28,6 +41,27 @@ pub struct FreezeGuard {
     /// `reported_gap_started_ms` is the start of the last long freeze that `take_long_gap` has reported.
     long_gap_started_ms: AtomicU64,
     reported_gap_started_ms: AtomicU64,
+    away_until_ms: AtomicU64,
+    returned: Notify,
+    /// When some member last seemed to be held up.
+    disrupted_ms: AtomicU64,
+}
+
+impl Default for FreezeGuard {
+    fn default() -> Self {
+        Self {
+            gap_max_ms: AtomicU64::new(0),
+            beat_ms: AtomicU64::new(0),
+            gap_end_ms: AtomicU64::new(0),
+            checked_ms: AtomicU64::new(0),
+            opened: Notify::new(),
+            long_gap_started_ms: AtomicU64::new(0),
+            reported_gap_started_ms: AtomicU64::new(0),
+            away_until_ms: AtomicU64::new(ALWAYS_LATE_MS + 1),
+            returned: Notify::new(),
+            disrupted_ms: AtomicU64::new(0),
+        }
+    }
 }
 
 impl FreezeGuard {
@@ -38,6 +72,11 @@ impl FreezeGuard {
             self.beat_ms.store(now_boot_ms, Ordering::Relaxed);
         }
         self.gap_max_ms.store(gap_max_ms.max(1), Ordering::Release);
+    }
+
+    /// Turns the guard off, because no other node is left that could serve this node's slots or clients.
+    pub fn disarm(&self) {
+        self.gap_max_ms.store(0, Ordering::Release);
     }
 
     /// Whether requests may run at `now_boot_ms`.
@@ -56,12 +95,64 @@ impl FreezeGuard {
         if self.is_heartbeat_overdue(now_boot_ms) { now_boot_ms } else { self.gap_end_ms.load(Ordering::Acquire) }
     }
 
-    /// Records a heartbeat of the cluster's thread.
-    pub fn record_heartbeat(&self, now_boot_ms: u64) {
+    /// Records a heartbeat of the cluster's thread. Returns whether the writes that are waiting have become late.
+    pub fn record_heartbeat(&self, now_boot_ms: u64) -> bool {
+        let was_away = self.record_absence(now_boot_ms);
+
         // Store the heartbeat last. Otherwise another thread could see a fresh heartbeat before the freeze is recorded.
         self.long_gap_started_ms.store(self.long_gap_start_ms(now_boot_ms), Ordering::Release);
         self.gap_end_ms.store(self.gap_end_ms(now_boot_ms), Ordering::Release);
         self.beat_ms.store(now_boot_ms, Ordering::Release);
+        was_away
+    }
+
+    /// Records that the node is away, if it is, and returns that. A check of the slots that lasts as long as a long gap
+    /// counts, too, because requests wait for it. Only the cluster's thread may call this.
+    pub fn record_absence(&self, now_boot_ms: u64) -> bool {
+        let gap_end_ms = self.gap_end_ms.load(Ordering::Acquire);
+        let is_checking = gap_end_ms > self.checked_ms.load(Ordering::Acquire);
+        let is_check_long = is_checking && self.is_long_gap(gap_end_ms.max(self.away_until_ms()), now_boot_ms);
+
+        let is_away = is_check_long || self.is_long_gap(self.beat_ms.load(Ordering::Acquire), now_boot_ms);
+        if is_away {
+            self.away_until_ms.store(now_boot_ms, Ordering::Release);
+            self.record_disruption(now_boot_ms);
+            self.returned.notify_waiters();
+        }
+        is_away
+    }
+
+    /// The latest time at which the node is known to have been away. Writes that may have arrived earlier are late.
+    #[inline]
+    #[must_use]
+    pub fn away_until_ms(&self) -> u64 {
+        self.away_until_ms.load(Ordering::Acquire)
+    }
+
+    /// Whether the node was away after `since_ms`, also if its heartbeats have not resumed yet.
+    #[inline]
+    #[must_use]
+    pub fn was_away_since(&self, since_ms: u64, now_boot_ms: u64) -> bool {
+        self.is_long_gap(self.beat_ms.load(Ordering::Acquire), now_boot_ms) || since_ms < self.away_until_ms()
+    }
+
+    /// Waits until [`Self::away_until_ms`] differs from `seen_ms`.
+    pub async fn wait_for_absence(&self, seen_ms: u64) {
+        let returned = self.returned.notified();
+        if self.away_until_ms() == seen_ms {
+            returned.await;
+        }
+    }
+
+    /// Records that some member seems to be held up, so that remote requests may be waiting at either end of a link.
+    pub fn record_disruption(&self, now_boot_ms: u64) {
+        self.disrupted_ms.fetch_max(now_boot_ms, Ordering::AcqRel);
+    }
+
+    /// Whether this node or another member has seemed to be held up after `since_ms`.
+    #[must_use]
+    pub fn was_disrupted_since(&self, since_ms: u64) -> bool {
+        since_ms < self.disrupted_ms.load(Ordering::Acquire)
     }
 
     /// Returns `true` once for each long freeze: a gap of more than twice `gap_max_ms` between heartbeats. Other
@@ -73,9 +164,14 @@ impl FreezeGuard {
     }
 
     fn long_gap_start_ms(&self, now_boot_ms: u64) -> u64 {
-        let (gap_max_ms, beat_ms) = (self.gap_max_ms.load(Ordering::Acquire), self.beat_ms.load(Ordering::Acquire));
-        let is_in_gap = gap_max_ms > 0 && now_boot_ms > beat_ms + 2 * gap_max_ms;
-        if is_in_gap { beat_ms } else { self.long_gap_started_ms.load(Ordering::Acquire) }
+        let beat_ms = self.beat_ms.load(Ordering::Acquire);
+        if self.is_long_gap(beat_ms, now_boot_ms) { beat_ms } else { self.long_gap_started_ms.load(Ordering::Acquire) }
+    }
+
+    #[inline]
+    fn is_long_gap(&self, from_ms: u64, to_ms: u64) -> bool {
+        let gap_max_ms = self.gap_max_ms.load(Ordering::Acquire);
+        gap_max_ms > 0 && to_ms > from_ms + 2 * gap_max_ms
     }
 
     /// Lets requests run again, once the node has checked its slots after the freeze that ended at `gap_end_ms`. If
@@ -132,6 +228,39 @@ mod tests {
         assert!(!guard.take_long_gap(15_002));
         guard.record_heartbeat(20_000);
         assert!(guard.take_long_gap(20_001) && !guard.take_long_gap(20_002));
+    }
+
+    #[test]
+    fn only_a_long_gap_makes_writes_late() {
+        let guard = FreezeGuard::default();
+        guard.arm(600, 10_000);
+        let since_ms = guard.away_until_ms();
+
+        assert!(!guard.record_heartbeat(11_200));
+        guard.reopen_after_gap(11_200);
+        assert!(!guard.was_away_since(since_ms, 11_300));
+
+        assert!(guard.was_away_since(since_ms, 15_000), "the heartbeat has not resumed yet");
+        assert!(guard.record_heartbeat(15_000));
+        assert!(guard.was_away_since(since_ms, 15_001));
+        assert!(!guard.was_away_since(guard.away_until_ms(), 15_001));
+    }
+
+    #[test]
+    fn long_check_of_the_slots_makes_writes_late_again() {
+        let guard = FreezeGuard::default();
+        guard.arm(600, 10_000);
+
+        let absences = (15_000..18_000).step_by(100).filter(|now_ms| guard.record_heartbeat(*now_ms));
+        assert_eq!(Vec::from_iter(absences), [15_000, 16_300, 17_600]);
+    }
+
+    #[test]
+    fn last_member_is_never_away() {
+        let guard = FreezeGuard::default();
+        guard.arm(600, 10_000);
+        guard.disarm();
+        assert!(!guard.record_heartbeat(20_000) && guard.may_run_requests(20_000));
     }
 
     #[test]

@@ -66,15 +66,12 @@ struct TimeSliceOutcome {
 }
 
 impl ExpiryRounds {
-    /// Visits every shard once. Stops early at CLIENT PAUSE, at shutdown, or if active expiry is turned off.
+    /// Visits every shard once. Stops early at shutdown, if no key may be removed, or if active expiry is turned off.
     async fn run(&mut self, node: &Node) {
         let started = Instant::now();
         let mut slice_len = TIME_SLICE_INITIAL;
         let mut patience = SLICE_DOUBLING_INTERVAL;
-        while node.housekeeping.expires_actively()
-            && !node.pause.delays_writes(clock::unix_ms())
-            && !node.shutdown.is_cancelled()
-        {
+        while node.housekeeping.expires_actively() && !node.shutdown.is_cancelled() {
             let slice = self.run_time_slice(node, slice_len);
             if let Some(permille) = (slice.expired * 1000).checked_div(slice.visited) {
                 node.housekeeping.note_stale_permille(permille as u64);
@@ -99,6 +96,12 @@ impl ExpiryRounds {
     /// Deletes expired keys for about `slice_len`. Then, for each shield rule whose `LOADS` limit allows another load,
     /// offers a lease to clients that wait for one.
     fn run_time_slice(&mut self, node: &Node, slice_len: Duration) -> TimeSliceOutcome {
+        // Read the time first, so that a freeze after the check cannot make further keys expire.
+        let now_ms = clock::unix_ms();
+        if !node.may_remove_keys(now_ms) {
+            return TimeSliceOutcome { visited: 0, expired: 0, ends_round: true };
+        }
+
         let started = Instant::now();
         let settings = node.settings.load();
         let options = Options {
@@ -107,8 +110,7 @@ impl ExpiryRounds {
             rules: Some(&settings.shield),
             ..Options::default()
         };
-        let mut ks =
-            Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(clock::unix_ms()), options);
+        let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now_ms), options);
         let mut slice = TimeSliceOutcome { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);

@@ -19,7 +19,7 @@ use std::{
 use rondache_node::{Node, session::caller::PortKind};
 use rondache_peers::catalog::Catalog;
 use rondache_system::limits;
-use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
+use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::{tls::TlsStream, transport::Transport, worker::Workers};
@@ -90,6 +90,20 @@ impl Listener {
             Self::Unix(listener) => Ok((listener.accept().await?.0.into_std()?.into(), None)),
         }
     }
+
+    /// As [`Self::accept`], but returns `None` if no client waits at this very moment.
+    fn accept_waiting(&self) -> Option<io::Result<(Socket, Option<SocketAddr>)>> {
+        let listener = match self {
+            Self::Tcp(listener) => SockRef::from(listener),
+            Self::Unix(listener) => SockRef::from(listener),
+        };
+
+        match listener.accept() {
+            Ok((socket, peer)) => Some(socket.set_nonblocking(true).map(|()| (socket, peer.as_socket()))),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => None,
+            Err(error) => Some(Err(error)),
+        }
+    }
 }
 
 /// Accepts connections until the node shuts down.
@@ -97,12 +111,25 @@ pub(crate) async fn run_accept_loop(port: Port, node: Arc<Node>, workers: Worker
     let Port { socket, purpose, uses_tls } = port;
     let listener = Listener::new(socket)?;
     let files_max = limits::open_files_max_for_clients();
+    let guard = &node.cluster.guard;
+    let mut waiting_since_ms = guard.away_until_ms();
+
     loop {
-        let accepted = tokio::select! {
-            biased;
-            () = node.shutdown.cancelled() => return Ok(()),
-            accepted = listener.accept() => accepted,
+        // After an absence of the node, the clients in the accept queue may have sent late writes.
+        let away_until_ms = guard.away_until_ms();
+        let has_backlog = waiting_since_ms < away_until_ms && !node.shutdown.is_cancelled();
+        let accepted = if has_backlog && let Some(accepted) = listener.accept_waiting() {
+            accepted
+        } else {
+            waiting_since_ms = away_until_ms;
+            tokio::select! {
+                biased;
+                () = node.shutdown.cancelled() => return Ok(()),
+                accepted = listener.accept() => accepted,
+                () = guard.wait_for_absence(away_until_ms) => continue,
+            }
         };
+
         match accepted {
             Ok((socket, peer)) => {
                 // The kernel assigns the lowest free descriptor, so at least this many files are open.
@@ -115,7 +142,7 @@ pub(crate) async fn run_accept_loop(port: Port, node: Arc<Node>, workers: Worker
                 }
                 node.stats.count_connection();
                 set_options(&socket, node.settings.load().tcp_keepalive_s);
-                workers.serve_client(&node, Accepted { socket, peer, purpose, uses_tls }).await;
+                workers.serve_client(&node, Accepted { socket, peer, purpose, uses_tls, waiting_since_ms }).await;
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a connection");
@@ -175,6 +202,8 @@ pub(crate) struct Accepted {
     pub(crate) purpose: PortKind,
     /// Whether the connection begins with a TLS handshake.
     pub(crate) uses_tls: bool,
+    /// The client has not connected before this time, by the boot clock.
+    pub(crate) waiting_since_ms: u64,
 }
 
 impl Accepted {

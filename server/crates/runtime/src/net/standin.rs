@@ -4,14 +4,18 @@
 //! A worker's thread runs one task at a time. Without this module, an endless script would block all connections of such
 //! threads, and none of them could send SCRIPT KILL. The script's instruction hook and the wait for a shard call [`serve_idle_clients`]
 //! regularly. It executes commands that are allowed meanwhile, such as SCRIPT KILL, and rejects others with a BUSY error.
-//! Connections that are in the middle of a request have to wait.
+//! Connections that are in the middle of a request have to wait. In a cluster their clients may turn to another node
+//! meanwhile, so their waiting writes are refused afterwards.
 //!
 //! Only a connection's own task can change its session. So the steps of a transaction are recorded here, and the task
-//! [catches up](sync_transaction_state) before its next command.
+//! [catches up](sync_session) before its next command.
 
 use std::{
     cell::{Cell, RefCell},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use hashbrown::HashMap;
@@ -27,6 +31,7 @@ use rondache_node::{
         transaction::{self, Transaction},
     },
 };
+use rondache_peers::routing::guard::ALWAYS_LATE_MS;
 use rondache_protocol::{
     command::{ConnectionEffect, Flags, Group},
     resp::{
@@ -38,6 +43,7 @@ use rondache_request::{
     args::{Args, OwnedArgs},
     keys::subcommand_or_own_spec,
 };
+use rondache_system::clock;
 
 use super::transport::Transport;
 use crate::remote::worker::Worker;
@@ -45,12 +51,16 @@ use crate::remote::worker::Worker;
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;
 
-/// The bits of [`Client::missed_multi_bits`]: what happened to a client's transaction while a script held up its
-/// worker. `sync_transaction_state` applies them in this order.
+/// A worker that is held up for longer than this makes waiting writes [late](rondache_peers::routing::guard).
+const HARMLESS_WAIT_MS_MAX: u64 = 2_500;
+
+/// The bits of [`Client::missed_steps`]: what happened to a client's connection while a script held up its
+/// worker. `sync_session` applies them in this order.
 mod step {
     pub(super) const TRANSACTION_ENDED: u8 = 1;
     pub(super) const TRANSACTION_OPENED: u8 = 1 << 1;
     pub(super) const TRANSACTION_FAILED: u8 = 1 << 2;
+    pub(super) const INPUT_WAITED: u8 = 1 << 3;
 }
 
 /// A client and its socket.
@@ -61,12 +71,15 @@ thread_local! {
     static SOCKETS: RefCell<HashMap<u64, ClientSocket>> = RefCell::default();
     /// The worker's node. [`serve_idle_clients`] takes it out while it runs, which prevents re-entry.
     static NODE: Cell<Option<Arc<Node>>> = const { Cell::new(None) };
+    /// The time of the worker's last heartbeat.
+    static BEAT_MS: RefCell<Arc<AtomicU64>> = RefCell::default();
     /// A second worker state, for commands that run while a script occupies the regular one. Created on first use.
     static WORKER: RefCell<Option<Worker>> = const { RefCell::new(None) };
 }
 
 /// Sets up this thread to serve its connections while a script blocks it.
-pub(super) fn install_busy_script_handler(node: &Arc<Node>) {
+pub(super) fn install_busy_script_handler(node: &Arc<Node>, beat_ms: Arc<AtomicU64>) {
+    BEAT_MS.set(beat_ms);
     NODE.set(Some(node.clone()));
     node.store.set_busy_script_hook(serve_idle_clients);
 }
@@ -81,18 +94,17 @@ pub(super) fn unregister_connection(client: &Client) {
     let _ = SOCKETS.try_with(|sockets| sockets.borrow_mut().remove(&client.id));
 }
 
-/// Updates the session if the client's transaction was ended, opened or marked as failed while a script held up the
-/// worker.
+/// Updates the session with what has happened to its connection while a script held up the worker.
 #[inline]
-pub(super) fn sync_transaction_state(node: &Node, session: &mut Session) {
-    if session.client.missed_multi_bits() != 0 {
-        apply_missed_transaction_steps(node, session);
+pub(super) fn sync_session(node: &Node, session: &mut Session) {
+    if session.client.missed_steps() != 0 {
+        apply_missed_steps(node, session);
     }
 }
 
 #[cold]
-fn apply_missed_transaction_steps(node: &Node, session: &mut Session) {
-    let steps = session.client.take_missed_multi_bits();
+fn apply_missed_steps(node: &Node, session: &mut Session) {
+    let steps = session.client.take_missed_steps();
     if steps & step::TRANSACTION_ENDED != 0 {
         transaction::end(session, &mut node.keyspace());
     }
@@ -101,6 +113,9 @@ fn apply_missed_transaction_steps(node: &Node, session: &mut Session) {
     }
     if let Some(open) = &mut session.transaction {
         open.is_broken |= steps & step::TRANSACTION_FAILED != 0;
+    }
+    if steps & step::INPUT_WAITED != 0 {
+        session.input_since_ms = ALWAYS_LATE_MS;
     }
 }
 
@@ -121,7 +136,21 @@ fn serve_idle_clients() {
     for (client, transport) in idle {
         serve_during_busy_script(&node, &client, &transport);
     }
+
+    let held_up_ms = clock::boot_ms().saturating_sub(BEAT_MS.with_borrow(|beat_ms| beat_ms.load(Relaxed)));
+    if held_up_ms > HARMLESS_WAIT_MS_MAX && !node.cluster.routing.is_alone() {
+        SOCKETS.with_borrow(|sockets| sockets.values().for_each(|(client, _)| mark_input_as_late(client)));
+    }
     NODE.set(Some(node));
+}
+
+/// Wakes the connection, too: if no input waits when the worker continues, the client's next write must run.
+fn mark_input_as_late(client: &Client) {
+    let steps = client.missed_steps();
+    if steps & step::INPUT_WAITED == 0 {
+        client.note_missed_steps(steps | step::INPUT_WAITED);
+        client.mailbox.wake_without_message();
+    }
 }
 
 fn serve_during_busy_script(node: &Node, client: &Arc<Client>, transport: &Transport) {
@@ -187,7 +216,7 @@ fn reply_during_busy_script(
         // accessible here.
         return ReplyStatus::None;
     }
-    let before = client.missed_multi_bits();
+    let before = client.missed_steps();
     let steps = match (was_open, client.facts().queued.is_some()) {
         (false, false) => before,
         (false, true) => before | step::TRANSACTION_OPENED,
@@ -196,7 +225,7 @@ fn reply_during_busy_script(
         (true, true) => before | step::TRANSACTION_FAILED,
         (true, false) => step::TRANSACTION_ENDED,
     };
-    client.note_missed_multi_bits(steps);
+    client.note_missed_steps(steps);
     ReplyStatus::Given
 }
 

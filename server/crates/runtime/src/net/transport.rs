@@ -22,6 +22,7 @@ use tokio::{
 };
 
 use super::tls::TlsStream;
+use crate::remote::socket::has_input;
 
 /// A client's connection.
 #[derive(Debug)]
@@ -53,12 +54,17 @@ impl Transport {
             return Poll::Ready(());
         }
         while self.poll_readable(cx).is_ready() {
-            match recv(self.as_fd(), &mut [0_u8], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
-                Err(Errno::AGAIN) => self.clear_readiness(Interest::READABLE),
-                Ok(_) | Err(_) => return Poll::Ready(()),
+            if has_input(self) {
+                return Poll::Ready(());
             }
+            self.clear_readiness(Interest::READABLE);
         }
         Poll::Pending
+    }
+
+    /// Whether everything that the client has sent is read, at this very moment.
+    pub(super) fn is_drained(&self) -> bool {
+        !matches!(self, Self::Tls(stream) if stream.is_readable()) && !has_input(self)
     }
 
     /// Ready if a write may accept something.

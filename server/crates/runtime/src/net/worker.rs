@@ -40,9 +40,6 @@ pub(crate) const WORKER_QUEUE_LEN_MAX: usize = 256;
 /// workers.
 const BUSY_AFTER_MS: u64 = 10;
 
-/// A worker counts as unresponsive if its runtime has not run the heartbeat timer for this long.
-const UNRESPONSIVE_AFTER_MS: u64 = 3 * HEARTBEAT_INTERVAL_MS;
-
 /// The most extra workers that are started while scripts hold up all others. They are reused until the node ends.
 const RESERVE_WORKERS_MAX: usize = 8;
 
@@ -75,14 +72,15 @@ struct Queue {
     /// When an entry was last added to the empty queue (by [`clock::boot_ms`]).
     waiting_since_ms: AtomicU64,
     /// When the worker's runtime last ran a timer (by [`clock::boot_ms`]).
-    last_heartbeat_ms: AtomicU64,
+    last_heartbeat_ms: Arc<AtomicU64>,
 }
 
 impl Queue {
     /// Starts a worker, and returns its queue.
     fn start_worker(node: &Arc<Node>, index: usize) -> io::Result<(Arc<Self>, thread::JoinHandle<()>)> {
         let (sender, receiver) = mpsc::channel(WORKER_QUEUE_LEN_MAX);
-        let (waiting_since_ms, last_heartbeat_ms) = (AtomicU64::new(0), AtomicU64::new(clock::boot_ms()));
+        let waiting_since_ms = AtomicU64::new(0);
+        let last_heartbeat_ms = Arc::new(AtomicU64::new(clock::boot_ms()));
         let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since_ms, last_heartbeat_ms });
         let (runtime, of_thread) = (node.memory.build_metered_runtime()?, (node.clone(), queue.clone()));
         let thread = node
@@ -100,7 +98,7 @@ impl Queue {
     }
 
     fn is_worker_unresponsive(&self, node: &Node, now_ms: u64) -> bool {
-        self.ms_since_heartbeat(now_ms).min(node.activity.awake_ms(now_ms)) > UNRESPONSIVE_AFTER_MS
+        node.is_worker_unresponsive(&self.last_heartbeat_ms, now_ms)
     }
 
     fn is_busy(&self, node: &Node, now_ms: u64) -> bool {
@@ -236,13 +234,11 @@ impl Workers {
 
 fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: Arc<Queue>) {
     let worker = Worker::with_sockets(&node);
-    standin::install_busy_script_handler(&node);
+    standin::install_busy_script_handler(&node, queue.last_heartbeat_ms.clone());
     let stats = worker.runner.tools.stats.clone();
     WORKER.set(Some(worker));
     runtime.block_on(async {
-        let beating = queue.clone();
-        let on_beat = move || beating.last_heartbeat_ms.store(clock::boot_ms(), Ordering::Relaxed);
-        tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, on_beat));
+        tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, queue.last_heartbeat_ms.clone()));
         let tracker = tokio_util::task::TaskTracker::new();
         if index == 0 {
             // Only worker 0 forwards pub/sub messages to other nodes, so that a client's messages keep their order.

@@ -205,6 +205,9 @@ impl<'e> EntryNode<'e> {
             if !is_due && !remote.has_new_route(routing) || !remote.has_unsent_requests() {
                 return Progress::Waiting;
             }
+            if node.cluster.guard.was_away_since(self.session.input_since_ms, clock::boot_ms()) {
+                remote.fail_late_writes();
+            }
             let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
             self.worker.links.dispatch(key, routing, now, &mut local_indexes);
             if !local_indexes.is_empty() {

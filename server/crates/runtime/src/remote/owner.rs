@@ -1,4 +1,8 @@
 //! The owner's end of a link: runs the requests that an entry node sends, on this node's store, and replies.
+//!
+//! Requests can wait at either end of a link while a node is held up, and their clients can give up meanwhile. So if a
+//! link was silent during such a time, the owner rejects its requests until it is drained. The entry node sends those
+//! that are still wanted again, and no client gets an error for it.
 
 use std::{
     convert::Infallible,
@@ -43,7 +47,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{
     late,
-    socket::{FrameReassembler, handle_owner_frame},
+    socket::{FrameReassembler, handle_owner_frame, has_input},
     worker::{Worker, with_worker},
 };
 
@@ -53,6 +57,9 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Once the replies to one socket read reach this size, the remaining frames are rejected, and the entry node sends
 /// them again.
 const REPLY_BYTES_PER_READ_MAX: usize = 4 * 1024 * 1024;
+
+/// After a longer silence, a link's requests may have waited for long. This is far more than the pause before a retry.
+const USUAL_SILENCE_MS_MAX: u64 = 1_000;
 
 /// The time slice for delivering published messages, after which other tasks run.
 const PUBLISH_TIME_SLICE: Duration = Duration::from_micros(500);
@@ -85,6 +92,10 @@ pub struct LinkServer {
     waiting: HashMap<u64, (DropGuard, Ticket)>,
     /// The queue for invalidations and delayed replies.
     pub late: Arc<DeferredFrameQueue>,
+    /// When the last frame with requests was handled, by the boot clock. 0: there was none.
+    last_frame_ms: u64,
+    /// Whether requests are rejected until [`Self::note_drained`].
+    may_have_backlog: bool,
 }
 
 impl PeerConnection {
@@ -167,6 +178,13 @@ impl PeerConnection {
                 self.published.push(frame.payload.into());
                 Ok(())
             });
+            if serving.may_have_backlog
+                && read.is_pending()
+                && self.inbox.is_empty()
+                && !has_input(self.stream.socket())
+            {
+                serving.note_drained();
+            }
             match read {
                 Poll::Pending if out.is_empty() => return Poll::Pending,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
@@ -218,7 +236,29 @@ impl LinkServer {
             blocked: None,
             waiting: HashMap::new(),
             late: Arc::default(),
+            last_frame_ms: 0,
+            may_have_backlog: false,
         }
+    }
+
+    /// Records that all bytes which have arrived on the link are handled.
+    pub fn note_drained(&mut self) {
+        self.may_have_backlog = false;
+    }
+
+    /// Records the arrival of a frame with requests, and returns whether they may run.
+    fn admit_frame(&mut self) -> bool {
+        let guard = &self.node.cluster.guard;
+        // If one of the requests stalls the node, the writes behind it are late.
+        self.session.input_since_ms = guard.away_until_ms();
+
+        let now_ms = clock::boot_ms();
+        let is_open = guard.may_run_requests(now_ms);
+        let previous_ms = std::mem::replace(&mut self.last_frame_ms, now_ms);
+        let was_silent = now_ms > previous_ms + USUAL_SILENCE_MS_MAX;
+        self.may_have_backlog |= was_silent && (!is_open || guard.was_disrupted_since(previous_ms));
+
+        is_open && !self.may_have_backlog
     }
 
     /// Handles a frame and appends the replies that are available now.
@@ -270,7 +310,7 @@ impl LinkServer {
         let count = forward.reply_count().map_err(io::Error::other)?;
         worker.runner.settings.refresh(&self.node.settings);
         worker.runner.tools.scratch.clear();
-        if out.len() > REPLY_BYTES_PER_READ_MAX || !self.node.cluster.guard.may_run_requests(clock::boot_ms()) {
+        if !self.admit_frame() || out.len() > REPLY_BYTES_PER_READ_MAX {
             return reply_retry_later(forward.id, count, out);
         }
         let start = out.len();
@@ -364,6 +404,7 @@ impl LinkServer {
             held = self.watches.remove(&client);
             let own =
                 own.insert(Session::for_request(Clients::of_other_node(client, &self.session.client), request_options));
+            own.input_since_ms = self.session.input_since_ms;
             own.remote.preface.clone_from(&self.session.remote.preface);
             own
         };
@@ -400,7 +441,7 @@ fn deliver_published_message(node: &Node, payload: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Replies that nothing was run: this node must first send earlier replies, or find out whether it still owns its slots.
+/// Replies that nothing was run. The entry node sends the requests again after a pause.
 fn reply_retry_later(id: u64, count: usize, out: &mut Vec<u8>) -> io::Result<()> {
     let begun = frame::begin(out, kind::REPLY, 0);
     ReplyEncoder::begin(out, id, count).finish(out, Status::Later);

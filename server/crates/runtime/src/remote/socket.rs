@@ -28,6 +28,10 @@ use rondache_protocol::bus::{
     hello::Purpose,
 };
 use rondache_request::{encode::FRAME_LEN_MAX, error::CommandError};
+use rustix::{
+    io::Errno,
+    net::{RecvFlags, recv},
+};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -98,6 +102,12 @@ async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> 
 /// after a partition has healed the peer would execute a request long after it was sent to another node.
 fn reset_on_close(stream: &impl AsFd) -> io::Result<()> {
     SockRef::from(stream).set_linger(Some(Duration::ZERO))
+}
+
+/// Whether bytes, or the end of the connection, wait in a socket. This asks the kernel, because the runtime's readiness
+/// is outdated after a thread was held up.
+pub(crate) fn has_input(socket: &impl AsFd) -> bool {
+    !matches!(recv(socket, &mut [0_u8], RecvFlags::PEEK | RecvFlags::DONTWAIT), Err(Errno::AGAIN))
 }
 
 struct Socket {
@@ -223,6 +233,10 @@ pub(super) struct FrameReassembler {
 impl FrameReassembler {
     pub(super) fn new(node: &Arc<Node>) -> Self {
         Self { pending: Vec::new(), skipped: None, charge: node.memory.charge(0), node: node.clone() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
     }
 
     /// Reads once and passes the complete frames to `each`. Most reads go into `scratch`, and bytes are copied only if

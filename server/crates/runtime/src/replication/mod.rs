@@ -7,6 +7,7 @@
 //! | `inbound` | the state of a peer's stream, kept between two connections |
 //! | `ahead` | prefetches memory for the next records |
 //! | [`mover`] | makes replicas, slot by slot |
+//! | `lag` | decides when a replica that is behind is dropped |
 //! | `link` | carries a stream over a connection |
 //! | `shedding` | eviction for a replica that is short of memory |
 //!
@@ -15,6 +16,7 @@
 mod ahead;
 pub mod apply;
 mod inbound;
+mod lag;
 pub(crate) mod link;
 pub mod mover;
 mod shedding;
@@ -30,7 +32,7 @@ use std::{
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use rondache_cluster::storage::Event;
-use rondache_node::{Node, state::progress::Pace};
+use rondache_node::Node;
 use rondache_peers::status::ReplicationCount;
 use rondache_peers::{problems, status::ReplicationStats};
 use rondache_protocol::bus::{
@@ -44,7 +46,10 @@ use rondache_store::{
 use rondache_system::clock;
 use tokio::sync::mpsc;
 
-use self::inbound::Inbound;
+use self::{
+    inbound::Inbound,
+    lag::{LagMonitor, LagSample},
+};
 
 /// The state of each incoming stream, by its owner and its number.
 type InboundStreams = BTreeMap<(Identity, u16), Arc<Mutex<Inbound>>>;
@@ -66,7 +71,7 @@ pub struct Replication {
     /// The queue of slots to copy to new replicas. At most one per slot and peer.
     fills: Mutex<VecDeque<(u16, Identity)>>,
     fills_changed: Condvar,
-    reach: Mutex<AckProgressByPeer>,
+    lags: Mutex<LagMonitor>,
     /// Streams that were closed or have overflowed, and whose replicas are still registered in the store.
     losses: Mutex<StreamFailures>,
     /// Set once the store has the cluster's hash seed and whole databases. Incoming streams wait for that, because a
@@ -110,7 +115,7 @@ impl Replication {
             inbound: Mutex::default(),
             fills: Mutex::default(),
             fills_changed: Condvar::new(),
-            reach: Mutex::default(),
+            lags: Mutex::default(),
             losses: Mutex::default(),
             is_store_seeded: tokio::sync::SetOnce::new(),
             stats,
@@ -211,8 +216,7 @@ impl Replication {
         peers.iter().filter(|peer| peer.is_dead).for_each(|peer| self.close_streams_of_peer(&peer.identity));
         let streams = self.streams();
         self.node.memory.set_has_replica_out_of_memory(streams.iter().any(|stream| stream.is_replica_full()));
-        let lagging = streams.iter().filter(|stream| stream.check_lag(clock::unix_ms())).count();
-        self.node.cluster.awaited.set_has_lagging_replica(lagging > 0);
+        self.check_lag();
         for stream in streams {
             if stream.take_overflow_flag() {
                 self.losses.lock().has_overflowed = true;
@@ -233,10 +237,8 @@ impl Replication {
         }
     }
 
-    /// Sends heartbeats on idle streams, and checks which peers have stopped acknowledging. Call it about once a
-    /// second.
+    /// Sends heartbeats on idle streams. Call it about once a second.
     pub(crate) fn send_heartbeats(&self, now_ms: u64) {
-        self.check_peer_acks();
         self.streams().iter().for_each(|stream| stream.send_heartbeat_if_idle(now_ms));
     }
 
@@ -358,60 +360,34 @@ impl Replication {
     }
 }
 
-/// A peer loses its replicas if this many checks in a row (one per second) find it stuck: it lags, and holds writes up
-/// or acknowledges nothing. Idle streams carry heartbeats, so there is always something to acknowledge.
-const STUCK_CHECKS_MAX: u8 = 4;
-/// It gets replicas again when it has not lagged for this many checks.
-const PROBATION_CHECKS: u8 = 10;
-
-/// The acknowledgements of each peer that has streams. Bound: the number of peers.
-#[derive(Debug, Default)]
-struct AckProgressByPeer(BTreeMap<Identity, PeerAcks>);
-
-#[derive(Debug, Default)]
-struct PeerAcks {
-    /// The sum of the acknowledged positions of all streams to the peer, at the last check.
-    acked: u64,
-    stuck_checks: u8,
-    probation_checks_left: u8,
-    /// Whether clients waited for the peer at the last check.
-    holds_up_clients: bool,
-}
-
 impl Replication {
-    fn check_peer_acks(&self) {
-        let (mut reach, is_punctual) = (self.reach.lock(), self.node.progress.pace() == Pace::Normal);
-        let peers = self.outgoing.read();
-        reach.0.retain(|peer, _| peers.contains_key(peer));
-        for (peer, streams) in peers.iter() {
-            let (acked, heard) =
-                (streams.iter().map(|it| it.acked_position()).sum(), reach.0.entry(*peer).or_default());
-            let is_silent = std::mem::replace(&mut heard.acked, acked) == acked;
-            let lagging = || streams.iter().filter(|stream| stream.is_lagging());
-            // If this node is slow itself, the lag says nothing about the peer.
-            heard.holds_up_clients = is_punctual && lagging().any(|stream| stream.holds_up_clients());
-            let is_stuck = heard.holds_up_clients || is_silent && lagging().next().is_some();
-            heard.stuck_checks = if is_stuck { heard.stuck_checks.saturating_add(1) } else { 0 };
-            if heard.stuck_checks >= STUCK_CHECKS_MAX {
-                heard.probation_checks_left = PROBATION_CHECKS;
-                self.report_dropped_replicas(peer);
-            } else if lagging().next().is_none() {
-                heard.probation_checks_left = heard.probation_checks_left.saturating_sub(1);
-            }
+    /// Checks how far each peer is behind, and which of them lose their replicas.
+    fn check_lag(&self) {
+        let unix_ms = clock::unix_ms();
+        let samples =
+            Vec::from_iter(self.outgoing.read().iter().map(|(peer, streams)| (*peer, LagSample::of(streams, unix_ms))));
+
+        let has_lagging_replica = samples.iter().any(|(_, sample)| sample.is_lagging);
+        self.node.cluster.awaited.set_has_lagging_replica(has_lagging_replica);
+        if has_lagging_replica {
+            // An idle node would not notice that its own worker is the cause.
+            self.node.stay_awake();
         }
+
+        let now_ms = clock::boot_ms();
+        let runs_well = self.node.runs_well(now_ms);
+        let dropped = self.lags.lock().update(&samples, runs_well, now_ms);
+        dropped.iter().for_each(|peer| self.report_dropped_replicas(peer));
     }
 
-    /// If writes are held up: the peers that lose their replicas at the next check at the latest.
+    /// If writes are held up: the peers that are about to lose their replicas.
     pub(crate) fn peers_holding_up_writes(&self) -> Vec<Identity> {
-        let peers = &self.reach.lock().0;
-        let are_held_up = peers.values().any(|heard| heard.holds_up_clients);
-        let stuck = peers.iter().filter(|(_, heard)| are_held_up && heard.stuck_checks >= STUCK_CHECKS_MAX - 1);
-        stuck.map(|(peer, _)| *peer).collect()
+        self.lags.lock().holding_up_writes()
     }
 
     /// The peers that must have no replicas of this node's slots for now.
     #[must_use]
     pub fn unreachable_peers(&self) -> Vec<Identity> {
-        self.reach.lock().0.iter().filter(|(_, heard)| heard.probation_checks_left > 0).map(|(peer, _)| *peer).collect()
+        self.lags.lock().on_probation()
     }
 }

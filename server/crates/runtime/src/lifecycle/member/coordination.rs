@@ -14,7 +14,7 @@ use rondache_cluster::{
         placement::Placer,
         settings::Settings,
     },
-    member::{Member, MemberInfo, MemberMemory, Standing, View, WEIGHT_ONE},
+    member::{Health, Member, MemberInfo, MemberMemory, Standing, View, WEIGHT_ONE},
     ownership::PartitionPolicy,
     restart::{NodeRun, RestartMessage},
     storage::Event as StorageEvent,
@@ -270,6 +270,9 @@ impl Coordination {
             return;
         }
         self.node.stay_awake();
+        if has_silent_member(&view) {
+            self.node.cluster.guard.record_disruption(clock::boot_ms());
+        }
         update_peers_from_view(&view, &self.replication);
         self.node.cluster.catalog.on_view_change(&view);
         self.run = view.get(&self.node.cluster.identity).map_or(self.run, |me| NodeRun::of(&me.info));
@@ -452,10 +455,10 @@ impl Coordination {
         self.storage.maintain_change_lists(self.coordinator.is_stable() && !may_merge);
         if self.ticks.is_multiple_of(TICKS_PER_STREAM_CHECK) {
             self.replication.tick();
+            self.announce_lagging_members();
         }
         if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
             self.replication.send_heartbeats(clock::unix_ms());
-            self.announce_lagging_members();
             self.notice_last_member();
             #[cfg(feature = "testing")]
             if self.node.settings.load().cluster.versions.1 > rondache_protocol::bus::hello::VERSIONS.1 {
@@ -512,6 +515,7 @@ impl Coordination {
             tracing::info!("all other members have left, so this node runs every command again");
             cluster.problems.obstacles.on_last_member();
             routing.set_alone(true);
+            cluster.guard.disarm();
         }
     }
 
@@ -570,6 +574,12 @@ fn log_membership_changes(before: &View, view: &View, me: Identity) {
         (false, true) => tracing::info!(live, members, "this node has a quorum again"),
         _ => {}
     }
+}
+
+/// Whether some member may be frozen or cut off. One whose process has ended sends nothing any more.
+fn has_silent_member(view: &View) -> bool {
+    view.live().any(|member| member.health != Health::Alive)
+        || view.standings().any(|(_, standing)| standing == Standing::Missing)
 }
 
 /// The live members without this node.

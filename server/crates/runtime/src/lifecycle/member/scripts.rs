@@ -10,6 +10,7 @@ use rondache_peers::{
     thread::{QueuedControl, net::ClusterNet},
 };
 use rondache_protocol::bus::identity::Identity;
+use rondache_system::clock;
 use tokio::{sync::mpsc, time::Instant};
 use tracing::field;
 
@@ -47,6 +48,9 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
         }
         if !busy_until.is_empty() {
             node.stay_awake();
+        }
+        if !busy_until.is_empty() || node.scripts.busy.is_busy() {
+            node.cluster.guard.record_disruption(clock::boot_ms());
         }
         node.cluster.routing.set_peers_with_busy_script(busy_until.keys());
     }

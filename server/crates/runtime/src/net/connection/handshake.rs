@@ -21,6 +21,7 @@ impl Connection {
     /// its certificate. Returns `false` if the connection is closed, or must be.
     pub(super) async fn complete_tls_handshake(&mut self) -> bool {
         let Transport::Tls(stream) = &*self.transport else { return true };
+        let away_until_ms = self.node.cluster.guard.away_until_ms();
         let turns = HANDSHAKE_PERMIT.with(Arc::clone);
         let outcome = tokio::select! {
             biased;
@@ -48,6 +49,8 @@ impl Connection {
                 let names = user_names_in_certificate(&certificate, self.node.settings.load().tls.user_field);
                 self.node.log_in_by_certificate(&mut self.session, &names);
             }
+            // The client has sent no request before the handshake, however long it has waited for that.
+            self.session.input_since_ms = away_until_ms;
             return true;
         };
         self.node.stats.count_refused_connection();

@@ -8,9 +8,11 @@
 //!    a client that does not read its replies cannot use more and more memory.
 //!
 //! `handshake` begins a connection with TLS. `admission` and `receiving` handle large requests, `remote` requests for
-//! other nodes, `sending` full sockets, and `waiting` commands that are blocked or delayed.
+//! other nodes, `sending` full sockets, `waiting` commands that are blocked or delayed, and `backlog` requests from
+//! before a freeze.
 
 mod admission;
+mod backlog;
 mod handshake;
 mod receiving;
 mod remote;
@@ -98,11 +100,13 @@ pub(crate) struct Connection {
     refusal: Option<CommandError>,
     /// The bytes that this client has published to other nodes since it last waited for them to catch up.
     published_bytes: usize,
+    /// Set while input from before a freeze is read.
+    backlog: Option<Box<backlog::Backlog>>,
 }
 
 impl Connection {
     pub(crate) fn new(accepted: Accepted, node: &Arc<Node>) -> io::Result<Self> {
-        let (purpose, uses_tls) = (accepted.purpose, accepted.uses_tls);
+        let Accepted { purpose, uses_tls, waiting_since_ms, .. } = accepted;
         let (peer, local) = accepted.addrs()?;
         let transport = Arc::new(accepted.into_transport(node)?);
         let client = node.clients.register(peer, local, transport.fd(), clock::unix_ms());
@@ -114,7 +118,8 @@ impl Connection {
         // `uses_tls` selects whether the client is given the nodes' TLS ports or their plain ports. If there is no
         // plain port, even a client on the Unix socket gets the TLS ports.
         client.publish_uses_tls(uses_tls || !settings.has_plain_port);
-        let session = Session::for_new_connection(client, purpose, &settings.users);
+        let mut session = Session::for_new_connection(client, purpose, &settings.users);
+        session.input_since_ms = waiting_since_ms;
         session.client.publish_is_redirecting(session.caller.is_redirected());
         Ok(Self {
             node: node.clone(),
@@ -135,6 +140,7 @@ impl Connection {
             over_budget_read: None,
             refusal: None,
             published_bytes: 0,
+            backlog: None,
         })
     }
 
@@ -247,6 +253,7 @@ impl Connection {
             });
             return turn;
         }
+        self.end_backlog_if_drained();
         // Append the push messages that the commands have caused, after their replies.
         if let Some(reason) = self.drain_mailbox(out) {
             _ = turn.map(|end| self.abandon_if_blocked(&end));
@@ -389,7 +396,7 @@ impl Connection {
         self.session.client.publish_awaits_replies(true);
         worker.runner.settings.refresh(&self.node.settings);
         self.session.reload_user_if_acl_changed(&worker.runner.settings.users);
-        standin::sync_transaction_state(&self.node, &mut self.session);
+        standin::sync_session(&self.node, &mut self.session);
         self.parser.set_limits(self.session.request_limits(&worker.runner.settings));
         let end = if !self.node.cluster.routing.is_clustered() {
             let input = Input { parser: &mut self.parser, buf, from };
@@ -573,7 +580,8 @@ mod tests {
         let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         client.set_nonblocking(true).unwrap();
         let peer = client.local_addr().ok();
-        let accepted = Accepted { socket: client.into(), peer, purpose: PortKind::Main, uses_tls: false };
+        let accepted =
+            Accepted { socket: client.into(), peer, purpose: PortKind::Main, uses_tls: false, waiting_since_ms: 0 };
         let connection = Connection::new(accepted, &node).unwrap();
         assert_eq!(node.clients.len(), 1);
         let task = tokio::spawn(async move {

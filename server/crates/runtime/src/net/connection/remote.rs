@@ -232,6 +232,7 @@ impl Connection {
         // Clear the blocked state before sending the reply. Once the client has the reply, it may block again. A CLIENT
         // UNBLOCK must then apply to the new wait, and not to this finished one.
         self.session.client.end_remote_wait();
+        self.end_backlog_if_drained();
         let is_sent =
             replies.is_empty() || !self.close_if_over_output_limit(worker, replies.len()) && self.send(worker, replies);
         if !is_sent {

@@ -95,6 +95,7 @@ impl Connection {
         if !is_silent {
             self.unsent.extend(&reply);
         }
+        self.end_backlog_if_drained();
         self.write_unsent().await
     }
 

@@ -524,6 +524,21 @@ impl RemoteBatch {
         }
     }
 
+    /// Fails the writes that wait to be sent, because this node was away since they arrived. A blocking command goes on
+    /// waiting.
+    #[cold]
+    pub(crate) fn fail_late_writes(&mut self) {
+        if self.may_outlast_request_deadline() {
+            return;
+        }
+
+        for index in 0..self.items.len() {
+            if self.items[index].is_write {
+                self.fail_if_unsent(index, ForwardFailure::Late);
+            }
+        }
+    }
+
     /// Fails the reads that were sent to peers at which a script runs for too long.
     pub(crate) fn fail_reads_at_busy_peers(&mut self, routing: &Routing) {
         for index in 0..self.items.len() {
