@@ -16,7 +16,6 @@ use rondache_request::{
     error::{CommandError, CommandResult},
     keys::{Slots, selected_db, slots_of, subcommand_or_own_spec},
     table::LastCommand,
-    timeout,
 };
 
 use super::{
@@ -209,12 +208,6 @@ impl Executor<'_, '_> {
             || pause.may_be_active() && pause.delays_command(writes(), self.ks.now_ms())
     }
 
-    /// Whether the session's requests have waited while this node was away. See [`is_refused_if_late`].
-    #[inline(always)]
-    pub(super) fn is_late(&self, session: &Session) -> bool {
-        self.conditions.is_clustered && session.input_since_ms < self.node.cluster.guard.away_until_ms()
-    }
-
     /// Refuses a command of a client that must log in first.
     #[inline]
     pub(crate) fn check_login(&self, session: &Session, spec: &CommandSpec) -> CommandResult {
@@ -263,20 +256,6 @@ impl Executor<'_, '_> {
             write_to_audit_log(self.node, session, index, &planned.args);
         }
     }
-}
-
-/// Whether a [late](rondache_peers::routing::guard) command could undo a newer change of keys or of the catalog. The
-/// client of a blocking command expects a long wait, and has not given up.
-#[cold]
-pub(super) fn is_refused_if_late(spec: &'static CommandSpec, args: &Args<'_>) -> bool {
-    let subcommand = subcommand_or_own_spec(spec, args);
-    let changes_keys = subcommand.flags.contains(Flags::WRITE) && !timeout::may_block(spec, args);
-    let changes_catalog = matches!(
-        (spec.name, subcommand.name),
-        ("acl", "setuser" | "deluser" | "load") | ("config", "set") | ("shield", "set" | "del")
-    );
-
-    changes_keys || changes_catalog
 }
 
 /// Whether a quick ACL check already allows a restricted user's command, so that the full check can be skipped. Not

@@ -24,7 +24,6 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    failure::ForwardFailure,
     keys::{HashedKeys, SlotSet, Slots, append_shards_of_keys, first_slot_of, subcommand_or_own_spec, uses_all_slots},
     table,
 };
@@ -322,8 +321,10 @@ impl<'e, 's> Executor<'e, 's> {
         planned: &PreparedCommand<'_>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Outcome>, CommandError> {
-        if self.is_late(session) && checks::is_refused_if_late(spec, &planned.args) {
-            return Err(ForwardFailure::Late.into());
+        if self.is_late(session)
+            && let Some(outcome) = self.intercept_late_command(session, spec, &planned.args, out)?
+        {
+            return Ok(Some(outcome));
         }
 
         let is_redirected = session.is_redirected(&self.node.store);

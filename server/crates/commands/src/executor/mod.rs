@@ -5,6 +5,7 @@
 //! | [`batch`] | parses the received requests, and prefetches their keys |
 //! | [`execute`] | checks, locks and executes one command |
 //! | `checks` | login, permissions and the connection's state |
+//! | `late` | refuses writes that have waited while the node was away |
 //! | `place` | which node executes a command |
 //! | `redirect` | the rules of Redis Cluster, at the redirect port |
 //! | `acks` | conditions for a write: a quorum, and replicas |
@@ -22,6 +23,7 @@ pub mod execute;
 mod foreign;
 #[cfg(any(test, feature = "testing"))]
 pub mod harness;
+mod late;
 pub mod place;
 pub(crate) mod redirect;
 pub mod room;

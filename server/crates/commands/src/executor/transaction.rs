@@ -13,14 +13,12 @@ use rondache_protocol::{
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
-    failure::ForwardFailure,
     keys::{Slots, append_shards_of_keys, selected_db, slots_of, uses_all_slots},
     table::LastCommand,
 };
 use rondache_store::keyspace::{Busy, ExpiryRole, ShardsToLock};
 
 use super::{
-    checks::is_refused_if_late,
     execute::{Executor, Outcome},
     place::{ExecutionTarget, must_run_on_entry_node},
 };
@@ -112,10 +110,7 @@ impl Executor<'_, '_> {
         if transaction.is_broken {
             return Err(CommandError::ExecAbort);
         }
-        if self.is_late(session) && transaction.specs().any(|(spec, args)| is_refused_if_late(spec, &args)) {
-            let text = format!("EXECABORT Transaction discarded because of: {}", ForwardFailure::Late);
-            return Err(CommandError::Other(text.into()));
-        }
+        self.check_late_transaction(session, transaction)?;
         if session.login.is_restricted && transaction.users_version != session.login.users_version {
             self.recheck_permissions(session, transaction)?;
         }

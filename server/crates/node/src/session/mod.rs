@@ -24,6 +24,7 @@ use rondache_clients::{
     },
 };
 use rondache_config::settings::Settings;
+use rondache_peers::routing::guard::ALWAYS_LATE_MS;
 use rondache_protocol::{
     bus::forward::{LoadWaitMode, Preface, RequestOptions},
     resp::{request::RequestLimits, writer::RespVersion},
@@ -66,6 +67,8 @@ pub struct Session {
     /// No request that is running or waiting has arrived before this time, by the boot clock. If the node was away
     /// since, their writes are [late](rondache_peers::routing::guard). `u64::MAX`: the requests cannot have waited.
     pub input_since_ms: u64,
+    /// Whether the client has closed the connection behind its late requests.
+    pub has_hung_up: bool,
     /// Rate-limits `Node::record_cluster_incompatibility`, so that it records each command of this client at most once
     /// a second. Holds the second of the latest call (boot clock), the hashes of the commands recorded in it, and
     /// the number of all calls.
@@ -236,6 +239,7 @@ impl Session {
             remote: RemoteState::default(),
             read_wait: OriginLoadWait::default(),
             input_since_ms: u64::MAX,
+            has_hung_up: false,
             obstacles: Default::default(),
             is_plain: is_authenticated,
         }
@@ -289,6 +293,13 @@ impl Session {
     /// The running command's position among blocked clients at the slot's previous owner. 0: none.
     pub fn previous_queue_position(&self) -> u64 {
         self.remote.preface.as_ref().map_or(0, |preface| preface.turn)
+    }
+
+    /// Makes the requests that are waiting late. A session without a socket has none, and would stay late for ever.
+    pub fn mark_input_as_late(&mut self) {
+        if self.input_since_ms != u64::MAX {
+            self.input_since_ms = ALWAYS_LATE_MS;
+        }
     }
 
     /// The limits on the client's requests.

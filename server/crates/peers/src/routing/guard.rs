@@ -25,6 +25,10 @@ pub const HEARTBEAT_INTERVAL_MS: u64 = 100;
 /// An arrival time that is late even if the node was never away.
 pub const ALWAYS_LATE_MS: u64 = 0;
 
+/// A script that has exceeded `busy-reply-threshold` makes the writes behind it late, if it has also run for this long.
+/// The node goes on gossiping meanwhile, so there may be no gap.
+pub const HARMLESS_SCRIPT_MS_MAX: u64 = 2_500;
+
 /// Holds back requests after this node was frozen, until it has checked that it still owns its slots.
 #[derive(Debug)]
 pub struct FreezeGuard {
@@ -163,7 +167,9 @@ impl FreezeGuard {
         self.reported_gap_started_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
     }
 
-    fn long_gap_start_ms(&self, now_boot_ms: u64) -> u64 {
+    /// When the latest long gap began. 0: there was none.
+    #[must_use]
+    pub fn long_gap_start_ms(&self, now_boot_ms: u64) -> u64 {
         let beat_ms = self.beat_ms.load(Ordering::Acquire);
         if self.is_long_gap(beat_ms, now_boot_ms) { beat_ms } else { self.long_gap_started_ms.load(Ordering::Acquire) }
     }

@@ -31,7 +31,7 @@ use rondache_node::{
         transaction::{self, Transaction},
     },
 };
-use rondache_peers::routing::guard::ALWAYS_LATE_MS;
+use rondache_peers::routing::guard::HARMLESS_SCRIPT_MS_MAX;
 use rondache_protocol::{
     command::{ConnectionEffect, Flags, Group},
     resp::{
@@ -50,9 +50,6 @@ use crate::remote::worker::Worker;
 
 /// The number of bytes that are read of a client's requests at a time.
 const PEEKED_LEN: usize = 4096;
-
-/// A worker that is held up for longer than this makes waiting writes [late](rondache_peers::routing::guard).
-const HARMLESS_WAIT_MS_MAX: u64 = 2_500;
 
 /// The bits of [`Client::missed_steps`]: what happened to a client's connection while a script held up its
 /// worker. `sync_session` applies them in this order.
@@ -115,7 +112,7 @@ fn apply_missed_steps(node: &Node, session: &mut Session) {
         open.is_broken |= steps & step::TRANSACTION_FAILED != 0;
     }
     if steps & step::INPUT_WAITED != 0 {
-        session.input_since_ms = ALWAYS_LATE_MS;
+        session.mark_input_as_late();
     }
 }
 
@@ -138,7 +135,7 @@ fn serve_idle_clients() {
     }
 
     let held_up_ms = clock::boot_ms().saturating_sub(BEAT_MS.with_borrow(|beat_ms| beat_ms.load(Relaxed)));
-    if held_up_ms > HARMLESS_WAIT_MS_MAX && !node.cluster.routing.is_alone() {
+    if held_up_ms > HARMLESS_SCRIPT_MS_MAX && !node.cluster.routing.is_alone() {
         SOCKETS.with_borrow(|sockets| sockets.values().for_each(|(client, _)| mark_input_as_late(client)));
     }
     NODE.set(Some(node));

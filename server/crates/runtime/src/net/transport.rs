@@ -67,6 +67,14 @@ impl Transport {
         !matches!(self, Self::Tls(stream) if stream.is_readable()) && !has_input(self)
     }
 
+    /// Whether the client has closed its side of the connection, and everything before that is read.
+    pub(super) fn is_at_end(&self) -> bool {
+        match recv(self.as_fd(), &mut [0_u8], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+            Ok((len, _)) => len == 0,
+            Err(error) => error != Errno::AGAIN,
+        }
+    }
+
     /// Ready if a write may accept something.
     pub(super) fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {

@@ -20,7 +20,7 @@ use mlua::{Function, Value};
 use rondache_acl::user::User;
 use rondache_memory::{Memory, budget::SMALL_BUFFER_BYTES_MAX};
 use rondache_node::Node;
-use rondache_peers::{catalog, obstacles::ObstacleCause};
+use rondache_peers::{catalog, obstacles::ObstacleCause, routing::guard::HARMLESS_SCRIPT_MS_MAX};
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
     resp::writer::{ReplyLimit, ReplyWriter, RespVersion},
@@ -484,6 +484,11 @@ impl ScriptRun<'_, '_, '_> {
             let node = self.ctx.node;
             node.scripts.busy.unregister(&overdue);
             node.store.set_script_overdue(node.scripts.busy.is_busy());
+
+            if self.began.elapsed() > Duration::from_millis(HARMLESS_SCRIPT_MS_MAX) && !node.cluster.routing.is_alone()
+            {
+                self.ctx.session.mark_input_as_late();
+            }
         }
     }
 

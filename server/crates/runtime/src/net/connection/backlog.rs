@@ -8,10 +8,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::Connection;
-use crate::net::standin;
+use crate::net::{standin, transport::Transport};
 
 /// A backlog of this size may have filled the socket, so that its rest still waits on the client's machine.
 const FULL_SOCKET_BYTES_MIN: u64 = 32 * 1024;
+/// The same for a Unix socket, which some hundred small writes fill.
+const FULL_UNIX_SOCKET_BYTES_MIN: u64 = 4 * 1024;
 /// The time that such a rest gets to arrive.
 const REFILL_TIME: Duration = Duration::from_millis(200);
 /// A backlog ends at this size. A client that always has further requests on the way could otherwise never write again.
@@ -26,6 +28,14 @@ pub(super) struct Backlog {
 }
 
 impl Connection {
+    /// Call it before requests run, so that a late BLPOP takes no element for a client that is gone.
+    #[inline]
+    pub(super) fn check_for_hang_up_if_late(&mut self) {
+        if self.session.input_since_ms < self.node.cluster.guard.away_until_ms() {
+            self.session.has_hung_up = self.transport.is_at_end();
+        }
+    }
+
     /// Lets writes run again if no input waits. Call it before sending replies, so that the client's reaction to them
     /// does not count as late. No remote request may be under way.
     #[inline]
@@ -51,7 +61,12 @@ impl Connection {
             let is_in_long_request = self.incoming.is_some() || self.long_arg.is_some();
             return !is_in_long_request && offset > backlog.offset + BACKLOG_BYTES_MAX;
         }
-        if bytes < FULL_SOCKET_BYTES_MIN {
+
+        let full_bytes_min = match *self.transport {
+            Transport::Unix(_) => FULL_UNIX_SOCKET_BYTES_MIN,
+            Transport::Tcp(_) | Transport::Tls(_) => FULL_SOCKET_BYTES_MIN,
+        };
+        if bytes < full_bytes_min {
             return true;
         }
 

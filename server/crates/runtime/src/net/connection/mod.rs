@@ -402,6 +402,7 @@ impl Connection {
             let input = Input { parser: &mut self.parser, buf, from };
             worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
         } else if self.node.cluster.guard.may_run_requests(clock::boot_ms()) {
+            self.check_for_hang_up_if_late();
             let end;
             take_published_bytes();
             (end, self.remote) = EntryNode::new(&self.node, &mut self.session, worker).execute_and_collect_remote(
