@@ -3,6 +3,7 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | `booting` | former members that boot in any order, or before their network |
 //! | `clients` | clients, and the replies that they got |
 //! | `scenarios` | the faults of a run |
 //! | `node` | the parts of one node, put together |
@@ -25,6 +26,7 @@
 //! `RONDACHE_SIM_SEEDS=500 cargo slow-test clusters::` runs many seeds.
 //! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
 
+mod booting;
 mod clients;
 mod node;
 mod partition;
@@ -239,6 +241,26 @@ fn seeds_that_have_found_rare_faults_pass() {
     run(1_813_134, Scenario::Rough);
     run(13_812_041, Scenario::Split);
     run(14_811_232, Scenario::Returning);
+}
+
+#[test]
+fn former_member_with_a_late_network_does_not_serve_alone() {
+    run_seeds(Scenario::LateReboot, SEEDS / 2, &[]);
+}
+
+#[test]
+fn keys_of_a_stop_come_back_in_any_order_of_booting() {
+    run_seeds(Scenario::BootOrder, SEEDS / 2, &[CoveragePoint::Restored, Checked(Linearizable)]);
+}
+
+#[test]
+fn sides_that_boot_apart_lose_no_saved_key_and_revive_none() {
+    run_seeds(Scenario::BootApart, 1, &[TwoOwners, Outdated]);
+}
+
+#[test]
+fn cluster_that_boots_with_fewer_nodes_gets_a_quorum() {
+    run_seeds(Scenario::BootFewer, 1, &[CoveragePoint::Restored]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use rondache_cluster::table::REPLICAS_MAX;
 use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 
 use super::{
+    booting,
     partition::cut_in_two,
     routine,
     world::{CoveragePoint, Options, Workload, World},
@@ -77,6 +78,14 @@ pub(super) enum Scenario {
     Reconfiguration,
     /// Under `majority`, at least half of the nodes freeze. Another one fails when they continue.
     FrozenQuorum,
+    /// A node with files reboots, and cannot reach the others at first.
+    LateReboot,
+    /// Some nodes die, the others stop, and all boot in any order.
+    BootOrder,
+    /// All nodes stop, and boot on the two sides of a partition.
+    BootApart,
+    /// All nodes stop, and at most half of them come back.
+    BootFewer,
 }
 
 /// How long a cluster may take to recover.
@@ -113,6 +122,10 @@ impl Scenario {
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
             Self::Blackout | Self::FalseStart | Self::Restart | Self::InTurn => Options { has_dir: true, ..options },
+            Self::LateReboot => Options { has_dir: true, ..options },
+            Self::BootOrder | Self::BootApart | Self::BootFewer => {
+                Options { has_dir: true, write_acks: 0, is_whole: false, ..options }
+            }
             Self::Rivals => Options { is_whole: true, ..options },
             Self::Reconfiguration => Options { configures_extras: random.bool(), ..options },
             Self::FullRows => Options { replicas: REPLICAS_MAX, ..options },
@@ -132,6 +145,7 @@ impl Scenario {
             Self::InTurn | Self::ThinLinks => 2..5,
             Self::Autoscaling | Self::Reconfiguration => 3..4,
             Self::Rivals => 2..3,
+            Self::BootApart | Self::BootFewer => 6..7,
             _ => 3..6,
         });
         world.set_clients_running(false);
@@ -179,6 +193,10 @@ impl Scenario {
                 Self::Slow => routine::slow_down_one_node(world),
                 Self::Rivals => routine::push_on_both_sides(world),
                 Self::Reconfiguration => routine::change_configuration(world),
+                Self::LateReboot => booting::reboot_with_late_network(world),
+                Self::BootOrder => booting::boot_in_any_order(world),
+                Self::BootApart => booting::boot_on_two_sides(world),
+                Self::BootFewer => booting::boot_fewer_nodes(world),
             }
             world.end_round();
             world.history.cut_off.clear();

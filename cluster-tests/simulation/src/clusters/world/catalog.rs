@@ -122,7 +122,7 @@ impl World {
         let skew_ms = skew_ms + if self.operator.has_dropped_tombstones { 2 * CHURNED_ITEMS } else { 0 };
         // The simulation does not save the catalog, so it is lost if all nodes that have it end.
         let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len()
-            || self.options.has_dir && self.faults.ends >= self.hosts.len();
+            || self.options.has_dir && self.faults.ends >= self.faults.nodes;
         let have_differed = differ(self);
         for (item, changes) in std::mem::take(&mut self.operator.changes) {
             let mut values: Vec<Option<String>> = self.nodes().map(|(_, node)| value_at(node, &item)).collect();

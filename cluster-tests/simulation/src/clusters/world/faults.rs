@@ -35,7 +35,7 @@ pub(in crate::clusters) enum Guarantee {
 pub(in crate::clusters) struct Faults {
     first_ms: Option<u64>,
     /// The number of nodes when the round began.
-    nodes: usize,
+    pub(super) nodes: usize,
     /// The hosts that were dead, frozen, slow, or on the smaller side of a cut.
     pub(super) faulty: BTreeSet<usize>,
     /// The nodes whose process ended while their host was in `faulty`.
