@@ -118,6 +118,17 @@ class Compose(unittest.TestCase):
         load.check("one killed")
         step(compose("exec", "-T", "rondache", "rondache", "status"))
 
+        # The killed node misses the stop, and starts first.
+        load.stop()
+        with Client(survivors[0], password=password) as client:
+            keys = client("DBSIZE")
+        compose("stop", "rondache")
+        run("podman", "start", "rondache-rondache-3")
+        wait_until("it waits", lambda: "meets former members" in attempt("podman", "logs", "rondache-rondache-3").stderr)
+        self.scale(3)
+        with Client(address("rondache-rondache-3"), password=password) as client:
+            self.assertEqual(client("DBSIZE"), keys)
+
 
 if __name__ == "__main__":
     unittest.main()

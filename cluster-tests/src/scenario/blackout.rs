@@ -16,7 +16,7 @@ const START_ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0
 pub struct RestartResult {
     /// The order of the starts.
     pub order: [usize; 3],
-    /// Whether each node served before the next was started.
+    /// Whether each node was ready before the next was started.
     pub is_one_by_one: bool,
     /// The time from the last node's start until all nodes agreed on one cluster.
     pub agreed_after: Duration,

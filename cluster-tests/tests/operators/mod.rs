@@ -1,8 +1,10 @@
 //! Incidents of real networks and machines. Most tests need root: see CONTRIBUTING.md.
 
 mod addresses;
+mod boots;
 mod limits;
 mod paths;
+mod reports;
 mod routine;
 mod services;
 mod starts;

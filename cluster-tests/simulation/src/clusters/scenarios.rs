@@ -40,7 +40,7 @@ pub(super) enum Scenario {
     Pressure,
     /// All nodes are killed and started again in any order, sometimes during a partition. They must become one cluster.
     Blackout,
-    /// A node is restarted while it is cut off, and starts its cluster again. The other nodes lose no write.
+    /// A node with `expect-nodes 1` is restarted while it is cut off, and serves. The other nodes lose no write.
     FalseStart,
     /// A node claims a slot and sends one record to a replica, but its slot table update reaches no node. No write is
     /// lost.
@@ -121,7 +121,9 @@ impl Scenario {
             Self::FrozenQuorum => Options { policy: PartitionPolicy::Majority, ..options },
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
-            Self::Blackout | Self::FalseStart | Self::Restart | Self::InTurn => Options { has_dir: true, ..options },
+            Self::Blackout => Options { has_dir: true, may_start_alone: random.bool(), ..options },
+            Self::FalseStart => Options { has_dir: true, may_start_alone: true, ..options },
+            Self::Restart | Self::InTurn => Options { has_dir: true, ..options },
             Self::LateReboot => Options { has_dir: true, ..options },
             Self::BootOrder | Self::BootApart | Self::BootFewer => {
                 Options { has_dir: true, write_acks: 0, is_whole: false, ..options }

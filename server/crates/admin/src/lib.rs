@@ -164,6 +164,8 @@ async fn serve_readyz(State(node): State<Arc<Node>>) -> (StatusCode, &'static st
         (StatusCode::SERVICE_UNAVAILABLE, "leaving\n")
     } else if node.snapshots.is_loading() {
         (StatusCode::SERVICE_UNAVAILABLE, "loading a snapshot\n")
+    } else if node.snapshots.lacks_nodes() {
+        (StatusCode::SERVICE_UNAVAILABLE, "waiting for former members: 'rondache doctor' says how to start alone\n")
     } else if !node.cluster.may_write() {
         (StatusCode::SERVICE_UNAVAILABLE, "no quorum: partition-policy majority allows no writes\n")
     } else {

@@ -13,9 +13,11 @@
 //! | [`ownership`] | the protocol for one slot: failover, handoff, and two owners after a partition |
 //! | [`proof`] | whether a node may serve the data that it has after a freeze or a restart |
 //! | [`restart`] | which snapshot fills which slot when all nodes start again |
+//! | [`absence`] | whether former members have ended, or may be serving out of reach |
 //! | [`coordinator`] | runs the protocol for all slots, and brings them to where the placement wants them |
 //! | [`storage`] | the interface between coordinator and the storage |
 
+pub mod absence;
 pub mod coordinator;
 mod interned;
 pub mod member;

@@ -2,7 +2,8 @@
 //!
 //! 1. A slot that has no row in the slot table is *vacant*. A node that knows vacant slots sends the other members an
 //!    [`Offer`]. A member of a living cluster sends none, so a node that joins one never uses its snapshot.
-//! 2. The nodes wait until the members that stopped together are back, or for `restore-wait`.
+//! 2. Once `expect-nodes` nodes have met, they wait until the members that stopped together are back, or for
+//!    `restore-wait`.
 //! 3. Each node computes the same [`RestoreSources`] from the offers, loads its slots, and claims them.
 //!
 //! Two nodes whose views differ may both claim a slot. That is an ordinary dispute, which their change lists settle.
@@ -160,11 +161,40 @@ impl<'a> RestoreSources<'a> {
         self.usable.iter().any(|(of, _)| *of == node)
     }
 
-    /// The members that the cluster still waits for. A member is known by its `dir`, not by its address.
-    pub fn missing_members(&self, view: &View) -> BTreeSet<NodeRun> {
+    fn knows_stop(&self) -> bool {
+        self.usable.iter().any(|(_, header)| header.is_of_stop)
+    }
+
+    /// Whether absent members may have saved the keys at a stop of which the live ones know nothing.
+    pub fn may_have_missed_stop(&self) -> bool {
+        !self.knows_stop() && self.offers.values().any(|offer| offer.served.is_some())
+    }
+
+    fn has_former_member_at_address_of(&self, member: &MemberInfo, view: &View) -> bool {
         let has_served =
             |info: &MemberInfo| self.offers.get(&info.identity).is_some_and(|offer| offer.served.is_some());
-        let is_of_former_member = |bus| view.live().any(|live| live.info.addrs.bus == bus && has_served(&live.info));
+        view.live().any(|live| live.info.addrs.bus == member.addrs.bus && has_served(&live.info))
+    }
+
+    /// The members that have neither come back, nor left, nor were replaced. A former member that only gets another
+    /// one's address, as containers do, does not replace it.
+    pub fn absent_members<'v>(&self, view: &'v View) -> Vec<&'v MemberInfo> {
+        let has_only_lost_address = |info: &MemberInfo| {
+            let has_run_again =
+                view.members.values().any(|it| it.info.dir_id == info.dir_id && it.info.identity != info.identity);
+            !info.is_leaving && !has_run_again && self.has_former_member_at_address_of(info, view)
+        };
+        let absent = view.standings().filter(|(member, standing)| match standing {
+            Standing::Missing | Standing::Ended => true,
+            Standing::Gone => has_only_lost_address(&member.info),
+            Standing::Alive | Standing::Unknown => false,
+        });
+
+        absent.map(|(member, _)| &member.info).collect()
+    }
+
+    /// The members that the cluster still waits for. A member is known by its `dir`, not by its address.
+    pub fn missing_members(&self, view: &View) -> BTreeSet<NodeRun> {
         let has_run_again = |run: &NodeRun| {
             let mut runs = view.members.values().filter_map(|member| NodeRun::of(&member.info));
             runs.any(|other| other.dir_id == run.dir_id && other > *run)
@@ -174,7 +204,7 @@ impl<'a> RestoreSources<'a> {
             missing.retain(|run| match standing {
                 Standing::Alive => member.info.dir_id != Some(run.dir_id),
                 // Stop waiting for a member that was forgotten, or replaced by a node with a new `dir`.
-                Standing::Gone if !is_of_former_member(member.info.addrs.bus) => {
+                Standing::Gone if !self.has_former_member_at_address_of(&member.info, view) => {
                     NodeRun::of(&member.info) != Some(*run) || has_run_again(run)
                 }
                 _ => true,
@@ -185,7 +215,7 @@ impl<'a> RestoreSources<'a> {
 
     /// The members that may have a snapshot, or know that a snapshot is outdated.
     pub fn expected_members(&self) -> BTreeSet<NodeRun> {
-        let knows_stop = self.usable.iter().any(|(_, header)| header.is_of_stop);
+        let knows_stop = self.knows_stop();
         let saved = self.usable.iter().filter(|(_, header)| header.is_of_stop == knows_stop);
         let stayed = self.offers.values().filter(|_| !knows_stop).flat_map(|offer| &offer.stayed);
         saved.flat_map(|(_, header)| header.members.iter().chain(&header.absent)).chain(stayed).copied().collect()

@@ -66,7 +66,8 @@ pub struct ClusterSettings {
     pub advertised_ip: Option<IpAddr>,
     /// `join`: the seeds, as `HOST:PORT` of their main ports. One that answers is sufficient.
     pub join: Vec<String>,
-    /// `expect-nodes`: a first start waits until it has found this many nodes, itself included.
+    /// `expect-nodes`: a first start waits until it has found this many nodes, itself included. A restart has
+    /// its own default.
     pub nodes_expected: usize,
     /// `new-cluster`: whether the node forgets the cluster that it was in before.
     pub is_new: bool,

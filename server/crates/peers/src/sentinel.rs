@@ -14,7 +14,8 @@ pub type MemberWithAddr<'s> = (&'s MemberStatus, NamedAddr);
 /// replica or another member takes its place, because any node serves all keys.
 #[must_use]
 pub fn usable_members_master_first<'s>(status: &'s ClusterStatus, settings: &Settings) -> Vec<MemberWithAddr<'s>> {
-    if status.is_searching_for_cluster() || is_cut_off(status, settings) {
+    let awaits_former_members = !status.has_majority && status.ranges.iter().all(|range| range.owner.is_none());
+    if status.is_searching_for_cluster() || awaits_former_members || is_cut_off(status, settings) {
         return Vec::new();
     }
     let slot = (0..DATABASES).find_map(|db| settings.cluster.whole_databases.database(db).whole_slot()).unwrap_or(0);

@@ -11,6 +11,7 @@ use std::{
 };
 
 use rondache_cluster::{
+    absence::AddressSurvey,
     coordinator::Coordinator,
     member::{Addrs, MemberInfo, View},
     membership::{GossipSettings, Membership, Output as Gossip, exchange::MemberRecord},
@@ -148,7 +149,7 @@ impl SimNode {
         let cluster = ClusterSettings {
             whole_databases,
             has_own_process: options.has_dir,
-            configured: vec!["dir"],
+            configured: if options.may_start_alone { vec!["dir", "expect-nodes"] } else { vec!["dir"] },
             join: vec!["any".to_owned()],
             replicas: options.replicas,
             write_acks: options.write_acks,
@@ -244,6 +245,12 @@ impl SimNode {
             self.coordination.enter_cluster(JoinedCluster { facts: self.saved.facts, role }, self.membership.view());
         }
         self.apply_gossip_outputs();
+    }
+
+    pub(super) fn on_address_survey(&mut self, survey: AddressSurvey) {
+        if self.is_coordinating() {
+            self.coordination.on_address_survey(survey);
+        }
     }
 
     pub(super) fn on_joiner(&mut self, now: Now, info: MemberInfo) -> Option<Vec<MemberRecord>> {

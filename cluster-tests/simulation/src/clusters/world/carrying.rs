@@ -1,6 +1,8 @@
 //! Carries messages and bytes between the hosts.
 
-use rondache_cluster::{member::MemberInfo, membership::exchange::MemberRecord, simulation::TrafficKind};
+use rondache_cluster::{
+    absence::AddressSurvey, member::MemberInfo, membership::exchange::MemberRecord, simulation::TrafficKind,
+};
 use rondache_peers::{
     bus::control::Control,
     thread::{net::JoinedAs, seeds::SeedProbeResult},
@@ -75,10 +77,26 @@ impl World {
         }
     }
 
+    /// What a poll of the seeds shows to a host. One name lists all machines that have not vanished.
+    fn survey_addresses(&self, host: usize) -> AddressSurvey {
+        let listed = || (0..self.hosts.len()).filter(|to| !self.hosts[*to].is_retired);
+        let refuses = |to: &usize| {
+            *to != host && self.hosts[*to].node.is_none() && self.network.is_connected_both_ways(host, *to)
+        };
+
+        AddressSurvey {
+            seeds: Some(listed().map(bus_addr).collect()),
+            is_one_name: true,
+            unused: listed().filter(refuses).map(bus_addr).collect(),
+        }
+    }
+
     /// Lets a node ask all hosts once for the cluster, as in `thread/joining.rs`. If it reaches no member, a former
     /// member may start the cluster again. A new node must not found one while most hosts run members. In other cases
     /// it may, but the simulation has only one cluster, so the node goes on waiting.
     fn search_for_cluster(&mut self, host: usize, node: &mut SimNode, me: &MemberInfo) {
+        node.on_address_survey(self.survey_addresses(host));
+
         let mut found = vec![SeedProbeResult::Itself];
         for to in (0..self.hosts.len()).filter(|to| *to != host) {
             match &self.hosts[to].node {

@@ -76,6 +76,8 @@ pub(super) struct Options {
     pub(super) is_shielded: bool,
     /// Whether the nodes keep files.
     pub(super) has_dir: bool,
+    /// Whether the nodes have `expect-nodes 1`.
+    pub(super) may_start_alone: bool,
     /// Whether replicas are short of memory from time to time, and ask their owners to evict.
     pub(super) lacks_memory: bool,
     /// Whether the clients' database is whole. All keys are in slot 0 then.
@@ -107,6 +109,7 @@ impl Default for Options {
             read_from: ReadFrom::Owner,
             is_shielded: false,
             has_dir: false,
+            may_start_alone: false,
             lacks_memory: false,
             is_whole: false,
             configures_extras: false,

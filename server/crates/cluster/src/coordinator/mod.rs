@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `slots` | runs [`crate::ownership::step`] for each slot |
 //! | `exchange` | compares the slot table with those of other members |
+//! | `empty_slots` | whether slots that began empty have lost their keys |
 //! | `thaw` | after a freeze, asks all members for their rows |
 //! | [`placement`] | which nodes should own and replicate each slot, and when that is decided anew |
 //! | `reconcile` | the owner's work: replicas are made and dropped, and slots handed off, until they are as planned |
@@ -20,6 +21,7 @@
 //! | [`message`] | the messages between coordinators |
 //! | [`settings`] | the durations and limits of all this |
 
+mod empty_slots;
 mod exchange;
 pub mod message;
 pub mod placement;
@@ -29,7 +31,7 @@ pub mod settings;
 mod slots;
 mod thaw;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use hashbrown::HashMap;
 use rondache_protocol::bus::identity::{Identity, NodeId};
@@ -135,6 +137,8 @@ pub struct Coordinator {
     /// Whether this node has announced that it is gone. From then on it accepts no slot.
     has_departed: bool,
     failovers: Failovers,
+    /// The slots that began empty here, and may still get their keys back.
+    empty_slots: BTreeSet<u16>,
 }
 
 impl std::fmt::Debug for Coordinator {
@@ -165,6 +169,7 @@ impl Coordinator {
             is_leaving: false,
             has_departed: false,
             failovers: Failovers::default(),
+            empty_slots: BTreeSet::new(),
             settings,
         }
     }

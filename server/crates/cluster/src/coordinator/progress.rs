@@ -105,8 +105,10 @@ pub struct Failovers {
     pub firm: u64,
     /// Slots taken over without a quorum.
     pub provisional: u64,
-    /// Slots that started empty, with or without a quorum. Their keys are lost.
+    /// Slots that started empty, with or without a quorum.
     pub cold: u64,
+    /// Slots that started empty, and whose keys no member has brought back.
+    pub emptied: u64,
     /// Slots taken over with the possibly outdated keys of a whole database. These keys are kept because they may be
     /// job queues, which cannot be reloaded from the origin.
     pub unproven: u64,

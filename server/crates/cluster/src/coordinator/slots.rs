@@ -12,7 +12,7 @@ use crate::{
     interned::Interned,
     member::Standing,
     ownership::{Context, Input, Message, Output, Slot, step},
-    storage::Order,
+    storage::{EpochStartData, Order},
     table::{Row, exchange::BATCH_ROWS_MAX},
 };
 
@@ -123,7 +123,9 @@ impl Coordinator {
         }
         self.slots.owned = self.slots.owned + usize::from(state.is_owner()) - usize::from(was_owner);
         self.slots.handoffs = self.slots.handoffs + usize::from(state.is_handing_off()) - usize::from(was_handing_off);
-        self.failovers.lost += u64::from(was_owner && !state.is_owner() && row.version > 0);
+        if was_owner && !state.is_owner() && row.version > 0 {
+            self.note_lost_claim(&before, &row);
+        }
         self.slots.states.set(slot, state);
         if !was_owner && self.owns(slot) {
             self.pause_handoffs_to_former_owner(io.now_ms, &row);
@@ -159,7 +161,10 @@ impl Coordinator {
             Output::Ask(to) => report(to).map(|(to, report)| (to, Message::Ask(report))),
             Output::Answer(to) => report(to).map(|(to, report)| (to, Message::Answer(report))),
             Output::Send(to, message) => Some((to, message)),
-            Output::Order(Order::Own { start, .. }) => return self.failovers.record(self.members.has_quorum(), start),
+            Output::Order(Order::Own { start, .. }) => {
+                self.empty_slots.extend((start == EpochStartData::Empty).then_some(slot));
+                return self.failovers.record(self.members.has_quorum(), start);
+            }
             Output::Order(_) => return,
             Output::Broadcast => {
                 self.slots.changed.insert(slot);

@@ -46,8 +46,11 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         ValueFormat::Integer { min: 1, max: 1000 },
         |s| s.cluster.nodes_expected as i64,
         |s, count| s.cluster.nodes_expected = count as usize,
-        "A new cluster starts only when so many nodes have found each other by `join`. So a slow DNS or network cannot \
-         make several clusters. It has no effect on a node that finds a cluster, or was in one before.",
+        "A cluster starts only when so many nodes have found each other. So a slow DNS or network cannot make several \
+         clusters. If this is not set, a node that last had other members waits for a second node, unless those \
+         members all ran on its own machine and have ended. Set it to 1 to let such a node start alone, with its \
+         keys. A restart never waits for more nodes than the cluster had, and a node that finds its cluster serving \
+         does not wait.",
     )
     .startup_only(),
     Parameter::number(
@@ -55,10 +58,10 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         ValueFormat::Switch,
         |s| i64::from(s.cluster.is_new),
         |s, on| s.cluster.is_new = on != 0,
-        "Forgets the cluster that this node was in, which is saved in a file in `dir`. Without this option the node \
-         returns to that cluster, and starts it again if no other member can be reached. With it, a seed that finds no \
-         cluster also founds one although `expect-nodes` is not reached, or most seeds are silent. Use it for one start \
-         only.",
+        "Forgets the cluster that this node was in, which is saved in a file in `dir`, and loads no snapshot of it. \
+         Without this option the node returns to that cluster: see `expect-nodes`. With it, a seed that finds no \
+         cluster also founds one although `expect-nodes` is not reached, or most seeds are silent. Use it for one \
+         start only.",
     )
     .startup_only(),
     Parameter::text(

@@ -56,16 +56,16 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         ValueFormat::duration(),
         |s| s.snapshots.restore_wait_ms as i64,
         |s, ms| s.snapshots.restore_wait_ms = ms as u64,
-        "How long requests wait for members that may have snapshots, when a whole cluster starts again. The time begins anew \
-         with each node that arrives.",
+        "How long requests wait for members that may have snapshots, when a whole cluster starts again. The time \
+         begins when `expect-nodes` nodes have met, and anew with each node that arrives.",
     ),
     Parameter::number(
         "restore-max-age",
         ValueFormat::duration(),
         |s| s.snapshots.restore_age_ms_max as i64,
         |s, ms| s.snapshots.restore_age_ms_max = ms as u64,
-        "The snapshot of a planned stop is not loaded if it is older. Applications cannot delete values while the cache is \
-         away. 0: a planned stop writes no snapshot.",
+        "The snapshot of a planned stop is not loaded if it is older when the wait for members ends. Applications \
+         cannot delete values while the cache is away. 0: a planned stop writes no snapshot.",
     ),
     Parameter::text(
         "restore-prefixes",

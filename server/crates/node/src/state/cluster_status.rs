@@ -115,7 +115,7 @@ impl Node {
             && self.cluster.may_write()
             && self.cluster.catalog.read(Catalog::is_initialized)
             && !self.snapshots.is_loading()
-            // A node that waits for the other members after a restart counts as ready: an orchestrator may start them
+            // During `restore-wait` a node counts as ready: an orchestrator may start the remaining members
             // only once this node is ready.
             && (self.snapshots.awaits_members() || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }

@@ -39,6 +39,8 @@ pub struct Snapshots {
     is_restarting: AtomicBool,
     /// Whether the cluster waits for members that may have snapshots.
     awaits_members: AtomicBool,
+    /// Whether fewer nodes have met than a restart needs.
+    lacks_nodes: AtomicBool,
 }
 
 /// The part of `Snapshots` that needs a lock.
@@ -228,6 +230,16 @@ impl Snapshots {
     /// Whether the cluster waits for members that may have snapshots.
     pub fn awaits_members(&self) -> bool {
         self.awaits_members.load(Relaxed)
+    }
+
+    /// Publishes whether fewer nodes have met than a restart needs.
+    pub fn publish_lacks_nodes(&self, lacks_nodes: bool) {
+        self.lacks_nodes.store(lacks_nodes, Relaxed);
+    }
+
+    /// Whether fewer nodes have met than a restart needs.
+    pub fn lacks_nodes(&self) -> bool {
+        self.lacks_nodes.load(Relaxed)
     }
 
     /// Locks the requests to save, and their results.

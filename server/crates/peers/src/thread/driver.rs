@@ -3,6 +3,7 @@
 use std::{collections::HashMap, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use rondache_cluster::{
+    absence::AddressSurvey,
     member::{MemberInfo, View},
     membership::{
         GossipSettings, Membership, Output,
@@ -73,6 +74,7 @@ pub(super) struct DriverChannels {
     pub(super) absent_sender: mpsc::Sender<Identity>,
     pub(super) view: watch::Sender<Arc<View>>,
     pub(super) joined: watch::Sender<Option<JoinedCluster>>,
+    pub(super) addresses: watch::Sender<AddressSurvey>,
     pub(super) control: mpsc::Sender<QueuedControl>,
     pub(super) scripts: mpsc::Sender<QueuedControl>,
     pub(super) links: ControlLinks,
@@ -228,7 +230,8 @@ impl Driver {
             self.next_seed_poll_at =
                 now + (self.started.elapsed() / 8).clamp(SEED_POLL_INTERVAL_MIN, SEED_POLL_INTERVAL_MAX);
             let (me, view) = (self.membership.me().clone(), self.membership.view());
-            self.seed_polls.spawn(self.search.clone().poll_seeds(self.credentials.clone(), me, view));
+            let addresses = self.ends.addresses.borrow().clone();
+            self.seed_polls.spawn(self.search.clone().poll_seeds(self.credentials.clone(), me, view, addresses));
         }
         self.reach.report_problems(&self.ends.problems);
         self.count_traffic();
@@ -246,7 +249,10 @@ impl Driver {
     }
 
     /// Handles the result of polling the seeds. Two clusters merge if each finds the other among its own seeds.
-    fn on_seed_poll(&mut self, SeedPoll { welcome, others, left_behind, successor, version_refusals }: SeedPoll) {
+    fn on_seed_poll(&mut self, poll: SeedPoll) {
+        let SeedPoll { welcome, addresses, others, left_behind, successor, version_refusals } = poll;
+        self.ends.addresses.send_replace(addresses);
+
         for refusal in version_refusals {
             let remedy = "if that node is of this cluster, the two sides may serve different data: restart the older \
                           program's nodes with the newer release";

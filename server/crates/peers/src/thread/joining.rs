@@ -9,6 +9,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use rondache_cluster::{
+    absence::AddressSurvey,
     member::{MemberInfo, View},
     membership::{exchange::MemberRecord, seal::DatagramKey},
 };
@@ -48,7 +49,7 @@ pub(super) const SEED_RETRY_BACKOFF_MAX: Duration = Duration::from_secs(5);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many former members are asked in a round.
 const FORMER_MEMBERS_PER_ROUND: usize = 16;
-/// How many former members are asked in a round once the node has joined its cluster.
+/// How many former members are asked in a round once the node is in a cluster with a quorum.
 const FORMER_MEMBERS_PER_ROUND_AFTER_JOIN: usize = 3;
 
 /// The data that a node needs to enter a cluster that it has joined or started.
@@ -115,6 +116,8 @@ struct SearchRound {
     found: Vec<SeedProbeResult>,
     /// The addresses of nodes that have missed a stop of the cluster, and still run.
     left_behind: Vec<SocketAddr>,
+    /// Each address that was asked, and whether it is sure that no other member runs there.
+    asked: Vec<(SocketAddr, bool)>,
     /// Problems by address, for the log.
     troubles: Vec<String>,
     /// The `troubles` that are caused by incompatible versions.
@@ -129,6 +132,8 @@ pub(super) struct SeedPoll {
     /// Set if the poll found members of this node's own cluster that it had lost contact with. This node has asked to
     /// join them again, and this is their reply.
     pub(super) welcome: Option<JoinResult>,
+    /// Where members may be running.
+    pub(super) addresses: AddressSurvey,
     /// Other clusters.
     pub(super) others: Vec<ClusterDescription>,
     /// The addresses of nodes that have missed a stop of this cluster, and still run.
@@ -176,8 +181,8 @@ impl ClusterSearch {
                 match own {
                     Some(cluster) => tracing::warn!(
                         %cluster,
-                        "no other member of this node's cluster can be reached ({}): starting the cluster again; it \
-                         yields to any living member",
+                        "no other member of this node's cluster can be reached ({}): starting the cluster again, and \
+                         still looking for them",
                         round.troubles.join("; ")
                     ),
                     None => tracing::info!("no seed knows a cluster: this node starts one"),
@@ -229,12 +234,30 @@ impl ClusterSearch {
     }
 
     /// Polls the seeds and former members after the node has joined, and rejoins any lost part of its own cluster that
-    /// it finds. Skips the addresses of live members.
-    pub(super) async fn poll_seeds(self, credentials: Arc<Credentials>, me: MemberInfo, view: Arc<View>) -> SeedPoll {
+    /// it finds. Skips the addresses of live members. `addresses` is the result of the last poll.
+    pub(super) async fn poll_seeds(
+        self,
+        credentials: Arc<Credentials>,
+        me: MemberInfo,
+        view: Arc<View>,
+        mut addresses: AddressSurvey,
+    ) -> SeedPoll {
         let own = credentials.facts().map(|facts| facts.id);
         let (seeds, known) = (resolve(&self.seeds).await, view.bus_addrs_except(&[]));
-        let mut round =
-            self.run_search_round(seeds, &credentials, &me, own, FORMER_MEMBERS_PER_ROUND_AFTER_JOIN, &known).await;
+        let usable_seeds = seeds.addrs.iter().copied().filter(|addr| addr.is_ipv4() == me.addrs.bus.is_ipv4());
+        addresses.seeds = seeds.troubles.is_empty().then(|| usable_seeds.collect());
+        addresses.is_one_name = self.seeds.len() == 1;
+
+        let members_max =
+            if view.has_quorum() { FORMER_MEMBERS_PER_ROUND_AFTER_JOIN } else { FORMER_MEMBERS_PER_ROUND };
+        let mut round = self.run_search_round(seeds, &credentials, &me, own, members_max, &known).await;
+
+        // A round asks only some of the dead members, so keep the earlier results of the others.
+        let is_of_dead_member =
+            |addr| view.members.values().any(|it| it.info.addrs.bus == addr) && !known.contains(&addr);
+        addresses.unused.retain(|addr| is_of_dead_member(*addr) && round.asked.iter().all(|(asked, _)| asked != addr));
+        addresses.unused.extend(round.asked.iter().filter(|(_, is_unused)| *is_unused).map(|(addr, _)| *addr));
+
         round.members.retain(|(_, cluster)| cluster.members.first().is_some_and(|info| !view.is_alive(&info.identity)));
         let is_successor = |cluster: &ClusterDescription| {
             view.oldest().is_some_and(|it| cluster.missed_stop.contains(&it.info.identity))
@@ -251,6 +274,7 @@ impl ClusterSearch {
         let others = clusters.filter(|cluster| Some(cluster.facts.id) != own).collect();
         SeedPoll {
             welcome,
+            addresses,
             others,
             left_behind: round.left_behind,
             successor,
@@ -298,6 +322,7 @@ impl ClusterSearch {
                 }
                 Ok((_, Answer::Introduction(cluster))) => {
                     round.members.push((addr, cluster));
+                    round.asked.push((addr, false));
                     continue;
                 }
                 Ok((peer, answer)) => {
@@ -313,6 +338,7 @@ impl ClusterSearch {
                 }
                 Err(DialError::Hello(HelloError::Refusing(Refusal::Itself))) => {
                     round.found.push(SeedProbeResult::Itself);
+                    round.asked.push((addr, true));
                     continue;
                 }
                 Err(DialError::Hello(HelloError::Refused(Refusal::WrongSecret { mine }))) if is_foreign(mine) => {
@@ -325,6 +351,9 @@ impl ClusterSearch {
                 }
                 Err(error) => (classify_dial_error(&error), error.to_string()),
             };
+            let is_no_member = matches!(found, SeedProbeResult::Nobody | SeedProbeResult::ForeignProcess);
+            round.asked.push((addr, is_no_member && !round.left_behind.contains(&addr)));
+
             // A name may also have addresses of the IP version that this network does not carry.
             let is_usable = found != SeedProbeResult::Silence || addr.is_ipv4() == me.addrs.bus.is_ipv4();
             round.found.extend(is_usable.then_some(found));

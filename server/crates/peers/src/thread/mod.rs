@@ -202,6 +202,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
     );
     let (view_sender, view) = watch::channel(Arc::new(View::default()));
     let (joined_sender, joined) = watch::channel(None);
+    let (addresses_sender, addresses) = watch::channel(Default::default());
     let (links, keeper) = ControlLinks::new();
     let (inbound_sender, inbound) = mpsc::channel(INBOUND_CHANNEL_CAPACITY);
     let (control_sender, control) = mpsc::channel(CONTROL_CHANNEL_CAPACITY);
@@ -212,6 +213,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
     let net = ClusterNet {
         view: view.clone(),
         joined,
+        addresses,
         links: links.clone(),
         credentials: credentials.clone(),
         commands: commands_sender,
@@ -241,6 +243,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
             absent_sender: absent_sender.clone(),
             view: view_sender,
             joined: joined_sender,
+            addresses: addresses_sender,
             control: control_sender,
             scripts: scripts_sender,
             links,

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use rondache_cluster::member::{MemberInfo, View};
+use rondache_cluster::{
+    absence::AddressSurvey,
+    member::{MemberInfo, View},
+};
 use rondache_protocol::bus::identity::NodeId;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -56,6 +59,8 @@ pub struct ClusterNet {
     pub view: watch::Receiver<Arc<View>>,
     /// The cluster, once the node has joined or started one.
     pub joined: watch::Receiver<Option<JoinedCluster>>,
+    /// The result of the latest poll of the seeds and the former members.
+    pub addresses: watch::Receiver<AddressSurvey>,
     /// Sends control messages.
     pub links: ControlLinks,
     /// This node's credentials, to open connections with.

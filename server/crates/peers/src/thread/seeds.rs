@@ -96,7 +96,7 @@ pub enum SeedProbeResult {
 
 /// Decides when this node starts a cluster. A new node does so if it is a seed, has the lowest identity of the
 /// reachable seeds, and no seed has reported a cluster for several rounds. Silence is no such report. A former member
-/// restarts its previous cluster, even if it is not a seed.
+/// restarts its previous cluster, even if it is not a seed. It claims no slot before it has met other nodes.
 #[derive(Debug)]
 pub struct BootstrapDecider {
     rounds: u32,

@@ -21,7 +21,7 @@ pub async fn report(node: Arc<Node>) {
         let _visit = node.memory.meter_current_thread();
         let (status, is_ready) = (node.cluster.status(&node.settings.load()), node.is_ready());
         let is_leaving = node.cluster.control.is_leaving();
-        let text = systemctl_status_line(&status);
+        let text = systemctl_status_line(&node, &status);
         let is_moving = status.rebalancing.slots_moving > 0;
         let uses_disk = node.snapshots.is_loading() || node.snapshots.is_writing_file() && node.shutdown.is_cancelled();
         let states = [
@@ -43,10 +43,14 @@ pub async fn report(node: Arc<Node>) {
 }
 
 /// One line for `systemctl status`.
-fn systemctl_status_line(status: &ClusterStatus) -> String {
+fn systemctl_status_line(node: &Node, status: &ClusterStatus) -> String {
     if status.cluster_id.is_empty() {
         return "looking for its cluster; the log says what it has found".to_owned();
     }
+    if node.snapshots.lacks_nodes() {
+        return "waiting for former members; the log says how to start alone".to_owned();
+    }
+
     let problem = status.problems.first().map(|problem| problem.what.replace('\n', " "));
     let state = status.unhealthy_reason().or(problem).unwrap_or_else(|| "healthy".to_owned());
     format!("live members: {}; {state}", status.live_members)

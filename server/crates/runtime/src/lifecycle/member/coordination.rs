@@ -207,7 +207,7 @@ impl Coordination {
         self.node.notify_settings_changed();
         self.node.cluster.control.notify_settings_changed();
         self.node.cluster.control.enter_cluster(joined.facts.id, self.run);
-        self.begin_restart(joined.facts.id, joined.role);
+        self.begin_restart(joined.facts.id, joined.role, &view);
         self.view_changed(view);
         self.storage.publish_routes();
     }

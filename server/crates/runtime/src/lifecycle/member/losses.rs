@@ -1,33 +1,43 @@
 //! Reports data lost in failovers and partitions. One fault affects thousands of slots, but gets a single report.
 
-use std::mem::replace;
+use std::{
+    mem::replace,
+    time::{Duration, Instant},
+};
 
 use rondache_cluster::{
     coordinator::progress::Failovers,
     member::{Member, View},
 };
-use rondache_peers::status::ReplicationCount;
+use rondache_peers::{problems::ONGOING_PROBLEM_TTL, status::ReplicationCount};
 use rondache_status::problems::DataLossKind;
+use rondache_system::clock;
 
 use super::coordination::Coordination;
 
 /// Replicas that keep up are behind by less than this, also on a busy machine.
 const USUAL_LAG_MS_MAX: u64 = 200;
+/// Within this time, the members have usually decided whether a slot stays empty.
+const USUAL_DECISION_TIME: Duration = Duration::from_secs(2);
 
 /// The counters of failovers and lost data, as they were at the last check and at the last report.
 #[derive(Debug, Default)]
 pub(super) struct LossCounts {
     seen: [u64; 7],
     reported: [u64; 7],
+    /// Since when slots have been empty whose keys may still come back.
+    undecided_since: Option<Instant>,
 }
 
 impl Coordination {
     /// Reports new failovers and data loss once their counters have stopped growing, or at once if `is_last` is set.
     pub(super) fn report_losses(&mut self, is_last: bool) {
-        let Failovers { firm, provisional, cold, unproven, lost, undone_writes } = self.coordinator.failovers();
+        self.review_empty_slots(is_last);
+
+        let Failovers { firm, provisional, emptied, unproven, lost, undone_writes, .. } = self.coordinator.failovers();
         let outdated_keys = self.replication.stats.get(ReplicationCount::OutdatedKeys);
         let counts =
-            [firm + provisional, cold, unproven, lost, outdated_keys, self.storage.doubtful_keys, undone_writes];
+            [firm + provisional, emptied, unproven, lost, outdated_keys, self.storage.doubtful_keys, undone_writes];
         if replace(&mut self.counted.seen, counts) != counts && !is_last || self.counted.reported == counts {
             return;
         }
@@ -35,7 +45,7 @@ impl Coordination {
         let [slots, begun_empty, unproven, given_up, deleted_keys, doubtful, undone] =
             std::array::from_fn(|at| counts[at].saturating_sub(reported[at]));
         if slots > 0 {
-            tracing::warn!(slots, begun_empty, "this node has taken over slots of members that it cannot reach");
+            tracing::warn!(slots, "this node has taken over slots of members that it cannot reach");
         }
         if given_up + deleted_keys > 0 {
             tracing::warn!(
@@ -73,6 +83,29 @@ impl Coordination {
             &format!("{undone} writes were undone, which a member had executed apart from this node"),
             "jobs of that time may be lost or run again; 'write-acks 1' with 'partition-policy majority' avoids that",
         );
+    }
+
+    /// Shows empty slots as a passing problem while their keys may come back. A node cannot tell whether it is cut off
+    /// or the last survivor, so after `forget-after` the keys count as lost.
+    fn review_empty_slots(&mut self, is_last: bool) {
+        let waited = self.counted.undecided_since.map_or(Duration::ZERO, clock::since);
+        let forget_after = Duration::from_millis(self.node.settings.load().cluster.forget_after_ms);
+        let is_overdue = !forget_after.is_zero() && waited >= forget_after;
+        self.coordinator.decide_empty_slots(is_last || is_overdue);
+
+        if self.coordinator.undecided_empty_slots() == 0 {
+            self.counted.undecided_since = None;
+            return;
+        }
+
+        self.counted.undecided_since.get_or_insert_with(clock::instant);
+        if waited >= USUAL_DECISION_TIME {
+            self.node.cluster.problems.raise(
+                ONGOING_PROBLEM_TTL,
+                "slots are served without their keys, which only unreachable members have".to_owned(),
+                "expect more loads, and repair the network; the keys are lost if those members have ended",
+            );
+        }
     }
 
     /// Reports the members that have just failed while their replicas were behind. `before` is the previous view.

@@ -14,16 +14,19 @@
 //! | `losses` | reports what faults have cost |
 //! | `departure` | a node that leaves |
 //! | `fitness` | a slow node gives its slots up, and a replaced member stops counting |
+//! | `gathering` | which former members a restart waits for |
 //! | `merge` | two clusters that become one |
 //! | `reports` | keys, memory, lag and clocks that members report to each other |
 //! | `restart`, `stop` | a whole cluster that starts again, and that stops |
 //! | `status` | the status for users and operators |
 //! | `streams` | replication streams and forward links on the workers |
 //! | `whole_sizes` | the bytes of whole databases, for the placement |
+//! | `zones` | the warning of slots that are held in one zone only |
 
 pub mod coordination;
 mod departure;
 mod fitness;
+mod gathering;
 mod losses;
 mod merge;
 pub(crate) mod reports;
@@ -35,6 +38,7 @@ mod stop;
 mod streams;
 mod threads;
 mod whole_sizes;
+mod zones;
 
 use std::{io, sync::Arc, thread, time::Duration};
 
@@ -178,7 +182,8 @@ pub(crate) fn start(
     let joined = joined.map(|joined| (joined, started.net.view()));
     let mut coordination =
         Coordination::new(replication.clone(), (SLOTS, Box::new(BalancedPlacer)), last_run_files, &me, joined);
-    if !coordination.has_entered {
+    // Until its first status is published, a node shows itself as a healthy cluster of one.
+    if !coordination.has_entered || node.snapshots.is_loading() {
         coordination.publish_report_and_status(&mut Default::default(), &started.net);
     }
     let runtime = node.memory.build_metered_runtime()?;

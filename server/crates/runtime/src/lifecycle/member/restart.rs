@@ -10,12 +10,14 @@ use std::{
 };
 
 use rondache_cluster::{
+    absence::AddressSurvey,
     coordinator::FirstClaimKind,
+    member::View,
     proof::{FreshnessEvidence, StalenessReason, Verdict, judge_freshness},
     restart::{NodeRun, Offer, RestartMessage, RestoreSources, SlotBits},
 };
 use rondache_node::{Node, report::logging};
-use rondache_peers::{catalog::Catalog, problems, thread::net::JoinedAs};
+use rondache_peers::{problems, thread::net::JoinedAs};
 use rondache_protocol::bus::identity::{ClusterId, Identity};
 use rondache_status::problems::DataLossKind;
 use rondache_store::DATABASES;
@@ -30,11 +32,8 @@ use crate::lifecycle::snapshots::{
 
 /// How often a restarting node announces to the members which slots its snapshot contains.
 const SNAPSHOT_OFFER_INTERVAL: Duration = Duration::from_millis(200);
-/// A restarting node that knows of no snapshot waits this long for former members, which may be starting too. A longer
-/// wait for members is reported as a problem.
-const BRIEF_MEMBER_WAIT: Duration = Duration::from_secs(1);
 
-const REFUSED_SNAPSHOT_HINT: &str = "expect more loads, and check your queues. Its values may be outdated; the snapshot of a stop is kept as *.unused.rdb";
+const REFUSED_SNAPSHOT_HINT: &str = "expect more loads, and check your queues. Its values may be outdated; if the file was kept as *.unused.rdb, 'rondache import' takes its keys";
 
 /// The state of a node from its start until every slot has an owner, including the loading of its snapshot.
 #[derive(Debug)]
@@ -43,10 +42,12 @@ pub(super) struct Restart {
     /// Whether this node has made a new cluster.
     is_founder: bool,
     /// What each live member, including this node, has announced about its snapshot and its last run.
-    offers: BTreeMap<Identity, Offer>,
+    pub(super) offers: BTreeMap<Identity, Offer>,
     offered: Option<Instant>,
     /// When the most recent member was added to `offers`. The wait for missing members counts from here.
-    last_offer_at: Instant,
+    pub(super) last_offer_at: Instant,
+    /// Where former members may be running.
+    pub(super) addresses: AddressSurvey,
     /// The slots that are being loaded, and the channel on which the loading thread reports success or failure.
     loading: Option<(SlotBits, oneshot::Receiver<bool>)>,
     /// Whether some slots have had no owner yet.
@@ -69,6 +70,7 @@ impl Restart {
             offers: BTreeMap::new(),
             offered: None,
             last_offer_at: clock::instant(),
+            addresses: AddressSurvey::default(),
             loading: None,
             is_vacant: true,
             has_loaded: false,
@@ -87,6 +89,11 @@ impl Restart {
             || !self.last_run_files.is_alone && self.last_run_files.offer.served.is_some()
     }
 
+    /// The members of the stop from which this node comes back.
+    pub(super) fn stopped_with(&self) -> &[NodeRun] {
+        &self.last_run_files.stopped_with
+    }
+
     pub(super) fn is_over(&self) -> bool {
         !self.is_vacant
     }
@@ -94,7 +101,7 @@ impl Restart {
 
 impl Coordination {
     /// Begins the restart, once the node has joined or started a cluster.
-    pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs) {
+    pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs, view: &View) {
         let restart = &mut self.restart;
         (restart.is_founder, restart.last_offer_at) = (role == JoinedAs::Founder, clock::instant());
         if restart.last_run_files.cluster.is_some_and(|before| before != cluster) {
@@ -103,7 +110,7 @@ impl Coordination {
         restart.last_run_files.cluster = Some(cluster);
         restart.offers.insert(self.node.cluster.identity, restart.last_run_files.offer.clone());
         self.discard_snapshot_if_outdated(true);
-        if role != JoinedAs::Member && !self.restart.may_restore() {
+        if role != JoinedAs::Member && !self.restart.may_restore() && view.quorum_population() == 1 {
             self.claim_vacant_slots(&SlotBits::from_predicate(|slot| slot < self.coordinator.table().slots()), false);
         }
     }
@@ -115,7 +122,7 @@ impl Coordination {
         let (restart, snapshots) = (&self.restart, &self.node.snapshots);
         let has_keys = restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.has_loaded;
         // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
-        let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members();
+        let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members() && !snapshots.lacks_nodes();
         restart.is_vacant && has_keys && may_have_begun && !self.stop.has_stopped_serving()
     }
 
@@ -159,37 +166,13 @@ impl Coordination {
         }
         restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
         let is_member_wait_over = self.update_member_wait();
+        if is_member_wait_over {
+            self.restart.last_run_files.check_age_again(&self.node.settings.load());
+        }
         self.discard_snapshot_if_outdated(!is_member_wait_over);
         if is_member_wait_over {
             self.load_or_claim_own_slots();
         }
-    }
-
-    /// Updates `awaits_members`, and reports a long wait as a problem. Returns whether the wait is over: all members
-    /// that may know of snapshots have joined, or the time is up.
-    fn update_member_wait(&self) -> bool {
-        let (restart, node) = (&self.restart, &self.node);
-        let has_all_offers = self.view.live().all(|member| restart.offers.contains_key(&member.info.identity));
-        if !has_all_offers || self.view.members.is_empty() || !node.cluster.catalog.read(Catalog::is_initialized) {
-            return false;
-        }
-        let awaited = RestoreSources::of(&restart.offers).missing_members(&self.view);
-        let patience = match (self.view.quorum_population() == self.view.live().count(), awaited.is_empty()) {
-            (true, true) => Duration::ZERO,
-            (_, true) => BRIEF_MEMBER_WAIT,
-            (_, false) => Duration::from_millis(node.settings.load().snapshots.restore_wait_ms),
-        };
-        let waited = clock::since(restart.last_offer_at);
-        let awaits_members = waited < patience && !awaited.is_empty();
-        node.snapshots.publish_awaits_members(awaits_members);
-        if awaits_members && waited >= BRIEF_MEMBER_WAIT {
-            node.cluster.problems.raise(
-                SNAPSHOT_OFFER_INTERVAL,
-                format!("requests wait for {} more nodes, which may have keys from before the restart", awaited.len()),
-                "start these nodes; the cluster goes on without them after restore-wait, or when they are forgotten",
-            );
-        }
-        waited >= patience
     }
 
     /// Begins to load the unowned slots that this node's snapshot provides. If there are none, claims this node's share
@@ -249,12 +232,7 @@ impl Coordination {
             return;
         }
         if was_keeping_keys && !has_keys {
-            problems.raise_loss(
-                DataLossKind::EmptySlots,
-                count,
-                &format!("{count} of 16384 slots began empty at a restart, because no usable snapshot had them"),
-                "expect more loads; keys outlast a planned stop if all nodes have a 'dir', and are back in time",
-            );
+            self.report_empty_slots(slots);
         }
         let founding = match has_keys {
             _ if self.restart.is_founder => FirstClaimKind::First,
@@ -264,11 +242,33 @@ impl Coordination {
         self.with_coordinator(|coordinator, io| coordinator.claim_vacant(io, slots.iter(), founding));
     }
 
+    /// Reports slots that begin without a snapshot, unless they had no keys, or may still get them back.
+    fn report_empty_slots(&mut self, slots: &SlotBits) {
+        let restart = &self.restart;
+        let emptied = slots.iter().filter(|slot| !restart.last_run_files.keyless_slots.contains(*slot));
+
+        // So many silent members may be a side of a partition that has every holder of these slots.
+        let absent = RestoreSources::of(&restart.offers).absent_members(&self.view);
+        let silent = absent.into_iter().filter(|member| !restart.addresses.has_ended(member));
+        if silent.count() > self.node.settings.load().cluster.replicas {
+            return self.coordinator.follow_empty_slots(emptied);
+        }
+
+        let count = emptied.count() as u64;
+        self.node.cluster.problems.raise_loss(
+            DataLossKind::EmptySlots,
+            count,
+            &format!("{count} of 16384 slots began empty at a restart, because no usable snapshot had them"),
+            "expect more loads; keys outlast a planned stop if all nodes have a 'dir', and are back in time",
+        );
+    }
+
     /// Completes the restart and begins to serve. Called once every slot has an owner.
     fn complete_restart(&mut self) {
         self.restart.is_vacant = false;
         self.restart.offers.clear();
         self.node.snapshots.publish_awaits_members(false);
+        self.node.snapshots.publish_lacks_nodes(false);
         self.discard_snapshot_if_outdated(false);
         // Report an unusable snapshot as a problem, not as data loss. Every slot has an owner by now, so other members
         // have the snapshot's keys, or have already reported their loss.
@@ -343,8 +343,6 @@ impl Coordination {
         let Restart { last_run_files, offers, is_vacant, .. } = &mut self.restart;
         let Some(found) = last_run_files.snapshot.take() else { return };
         let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *is_vacant);
-        let may_be_only_copy =
-            found.file.header.as_ref().is_some_and(|it| it.is_of_stop && it.owned.iter().next().is_some());
         match judge_freshness(FreshnessEvidence::Saved {
             file: &found.file,
             cluster: last_run_files.cluster,
@@ -353,8 +351,8 @@ impl Coordination {
             awaits_members,
         }) {
             Verdict::Serve(_) | Verdict::Wait => last_run_files.snapshot = Some(found),
-            Verdict::Flush(doubt @ StalenessReason::NotVacant) if !may_be_only_copy => {
-                tracing::info!("{} is not loaded: {doubt}", found.path.display())
+            Verdict::Flush(StalenessReason::NotVacant) => {
+                last_run_files.refuse_late(&self.node.settings.load(), &found, &self.view)
             }
             Verdict::Flush(doubt) => last_run_files.refuse(&self.node.settings.load(), &found.path, &doubt),
         }

@@ -18,7 +18,7 @@ use rondache_protocol::{bus::identity::Identity, slot::SLOTS};
 use rondache_status::{ClusterStatus, FailoverCounts, LinkStatus, MemberState, MemberStatus, Rebalancing, SlotRange};
 use rondache_system::clock;
 
-use super::reports::Reports;
+use super::{reports::Reports, zones};
 use crate::replication::Replication;
 
 /// The minimum interval between two status updates.
@@ -87,7 +87,9 @@ impl StatusPublisher {
         cluster_id: String,
     ) {
         let age = self.built_at.map_or(INTERVAL_MAX, |built_at| built_at.elapsed());
-        if age < INTERVAL_MIN {
+        // A single node owns its slots one tick before it stops replying LOADING, and must not seem healthy meanwhile.
+        let is_about_to_serve = node.snapshots.is_loading() && coordinator.table().is_complete();
+        if age < INTERVAL_MIN || is_about_to_serve {
             return;
         }
         let shown_versions =
@@ -108,7 +110,14 @@ impl StatusPublisher {
                 "start those members or repair their network; if they have ended for good, forget them",
             );
         }
+
+        // No slot moves without a quorum, so an owner would wait in vain for the rest of its share.
+        let serves_without_quorum = !view.has_quorum() && coordinator.may_write() && self.slots.progress.owned > 0;
+        self.has_been_warm |= serves_without_quorum && coordinator.table().is_complete();
+
         let status = self.build_status(node, view, (replication, reports), cluster_id);
+        zones::report_crowded_zones(&status, &node.cluster.problems);
+
         // The store divides cluster-wide limits by the number of owners.
         node.store.set_owner_count(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
         let settings = node.settings.load();

@@ -54,6 +54,7 @@ impl Coordination {
             tokio::select! {
                 () = node.shutdown.cancelled() => return,
                 Ok(()) = net.view.changed() => self.view_changed(net.view()),
+                Ok(()) = net.addresses.changed() => self.on_address_survey(net.addresses.borrow().clone()),
                 Some(first) = events.recv() => {
                     let batch = [first].into_iter().chain(from_fn(|| events.try_recv().ok()));
                     batch.take(INPUTS_PER_TURN).for_each(|event| self.on_storage_event(event));

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `dump.rdb` | by SAVE, BGSAVE and `save` | at every start of a node that is alone; in a cluster only in part |
 //! | `rondache-PORT.rdb` | at a planned stop | once |
+//! | `rondache-PORT.unused.rdb` | by renaming the latest snapshot that was refused or came too late | by `rondache import` |
 //! | `rondache-PORT.run` | before the node serves, and when it has left | to detect outdated snapshots |
 
 use std::{
@@ -16,8 +17,9 @@ use std::{
 };
 
 use rondache_cluster::{
+    member::View,
     proof::{self, FreshnessEvidence, FreshnessProof, Verdict, judge_freshness},
-    restart::{NodeRun, Offer, SnapshotHeader},
+    restart::{NodeRun, Offer, SlotBits, SnapshotHeader},
 };
 use rondache_config::settings::Settings;
 use rondache_peers::saved::{self, ClusterFile, SavedCluster, SavedMember};
@@ -73,12 +75,16 @@ pub(crate) fn dump_path(settings: &Settings) -> PathBuf {
     Path::new(&settings.dir).join(&settings.snapshots.file_name)
 }
 
+fn cluster_file_path(settings: &Settings) -> PathBuf {
+    let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
+    Path::new(&settings.dir).join(saved::file_name(port))
+}
+
 /// The path of `rondache-PORT.extension`, or `None` if the node keeps no such files. A node with its own process keeps
 /// them if `dir` is configured, or if an earlier start has left a `.run` file. In the second case, the files of that
 /// start must stay up to date.
 fn node_file_path(settings: &Settings, extension: &str) -> Option<PathBuf> {
-    let port = settings.bus_addrs().first().map_or(0, SocketAddr::port);
-    let path = Path::new(&settings.dir).join(saved::file_name(port));
+    let path = cluster_file_path(settings);
     let has_dir = || settings.cluster.configured.contains(&"dir") || path.with_extension("run").exists();
     (settings.cluster.has_own_process && has_dir()).then(|| path.with_extension(extension))
 }
@@ -182,6 +188,10 @@ pub struct LastRunFiles {
     /// The former members that took no part in the stop at which the snapshot was saved. If one of them is still
     /// running, it was cut off or frozen then, and lacks the last changes before that stop.
     pub(crate) missed_stop: Vec<Identity>,
+    /// The members that stopped together with this node, however long ago. Empty if it has crashed or left.
+    pub(crate) stopped_with: Vec<NodeRun>,
+    /// The slots of a snapshot that is too old, but has no keys. They lose nothing by beginning empty.
+    pub(crate) keyless_slots: SlotBits,
 }
 
 impl LastRunFiles {
@@ -211,6 +221,9 @@ impl LastRunFiles {
             let has_stayed = |run: NodeRun| stayed.iter().any(|it| it.dir_id == run.dir_id && *it <= run);
             for SavedMember { info, .. } in before.iter_mut().flat_map(|before| &mut before.members) {
                 info.is_leaving &= !NodeRun::of(info).is_some_and(has_stayed);
+            }
+            if stayed.contains(&run) {
+                last_run_files.stopped_with.clone_from(&stayed);
             }
             last_run_files.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
         }
@@ -295,6 +308,10 @@ impl LastRunFiles {
         }) {
             // A newer `dump.rdb` supersedes this shutdown snapshot, so set it aside without reporting data loss.
             Verdict::Flush(proof::StalenessReason::NewerFile) if !is_dump => set_stop_snapshot_aside(settings),
+            Verdict::Flush(proof::StalenessReason::TooOld) if loading::has_no_keys(path) => {
+                self.keyless_slots = file.header.map(|header| header.held).unwrap_or_default();
+                set_stop_snapshot_aside(settings);
+            }
             Verdict::Flush(doubt) => self.refuse(settings, path, &doubt),
             verdict => {
                 file.header
@@ -311,6 +328,40 @@ impl LastRunFiles {
     pub(crate) fn refuse(&mut self, settings: &Settings, path: &Path, reason: &dyn Display) {
         self.refusals.push(format!("{} is not loaded: {reason}", path.display()));
         set_stop_snapshot_aside(settings);
+    }
+
+    /// Gives up a snapshot because every slot has an owner. Sets the file aside if it may be the only copy of its keys,
+    /// before `save` or the next stop replaces it.
+    pub(crate) fn refuse_late(&mut self, settings: &Settings, found: &FoundSnapshot, view: &View) {
+        let refusal = format!("{} is not loaded: {}", found.path.display(), proof::StalenessReason::NotVacant);
+        let has_handed_off = self.stopped_with.is_empty() && !self.offer.stayed.is_empty();
+        let may_be_only_copy =
+            |header: &&SnapshotHeader| header.owned.iter().next().is_some() && (header.is_of_stop || !has_handed_off);
+        let Some(header) = found.file.header.as_ref().filter(may_be_only_copy) else {
+            return tracing::info!("{refusal}");
+        };
+
+        set_aside(settings, &found.path);
+
+        // A member that has run ever since has failed the slots over, and has reported any loss.
+        let has_cluster_kept_running =
+            view.live().filter_map(|member| NodeRun::of(&member.info)).any(|run| header.members.contains(&run));
+        if has_cluster_kept_running {
+            tracing::info!("{refusal}");
+        } else {
+            self.refusals.push(refusal);
+        }
+    }
+
+    /// Marks the snapshot as too old if it has become so while the node waited. The offer stays as it is, because the
+    /// members have divided the slots by it.
+    pub(crate) fn check_age_again(&mut self, settings: &Settings) {
+        let Some(FoundSnapshot { file, .. }) = &mut self.snapshot else { return };
+        let Some(header) = &mut file.header else { return };
+
+        file.is_too_old |= !is_young_enough_to_restore(settings, header.saved_ms);
+        let is_loaded_in_part = file.is_too_old && file.has_save_points && !file.is_node_alone;
+        header.is_of_stop &= !is_loaded_in_part;
     }
 
     /// Whether the snapshot is the `dump.rdb` of a node that is alone, and still has to be loaded.
@@ -330,9 +381,14 @@ pub(crate) fn remove_stop_snapshot(settings: &Settings) -> io::Result<()> {
 
 /// Renames an unusable shutdown snapshot to `*.unused.rdb`, and replaces any earlier file of that name.
 pub(crate) fn set_stop_snapshot_aside(settings: &Settings) {
-    let Some(path) = node_file_path(settings, "rdb") else { return };
-    let aside = path.with_extension(REFUSED_SNAPSHOT_EXTENSION);
-    if disk::rename(&path, &aside).is_ok() {
+    if let Some(path) = node_file_path(settings, "rdb") {
+        set_aside(settings, &path);
+    }
+}
+
+fn set_aside(settings: &Settings, path: &Path) {
+    let aside = cluster_file_path(settings).with_extension(REFUSED_SNAPSHOT_EXTENSION);
+    if disk::rename(path, &aside).is_ok() {
         tracing::info!("{} is kept as {}", path.display(), aside.display());
     }
 }

@@ -95,6 +95,17 @@ pub(super) fn read_header(path: &Path) -> Result<Option<SnapshotHeader>, LoadErr
     }
 }
 
+/// Whether the file is a whole snapshot without any key.
+pub(super) fn has_no_keys(path: &Path) -> bool {
+    let Ok(mut source) = disk::open(path) else { return false };
+    let read = file::read(&mut source, &EncodingLimits::default(), |record| match record {
+        Record::Aux { .. } | Record::Library(_) => Ok(()),
+        _ => Err(LoadError::Ended),
+    });
+
+    read.is_ok()
+}
+
 /// Loads the keys of `slots`. Skips the rest of a slot if this node becomes its owner or replica meanwhile. After an
 /// error the caller must drop the keys that were loaded.
 pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Result<(), LoadError> {
