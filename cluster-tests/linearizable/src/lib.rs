@@ -94,10 +94,23 @@ struct PendingOperation<'h> {
 /// # Panics
 /// If more than `PENDING_OPERATIONS_MAX` operations are open at the same time.
 pub fn check(history: &[Operation]) -> Result<(), Violation> {
+    check_with_deadlines(history, |_| None)
+}
+
+/// As [`check`], but an operation takes no effect after the time that `deadline_of` returns for it. That time must not
+/// be before the operation's call.
+///
+/// # Errors
+/// The history is not linearizable.
+pub fn check_with_deadlines(
+    history: &[Operation],
+    deadline_of: impl Fn(&Operation) -> Option<Duration>,
+) -> Result<(), Violation> {
     let mut events: Vec<(Duration, bool, usize, &Operation)> = Vec::new();
     for (index, operation) in history.iter().enumerate() {
         events.push((operation.called, false, index, operation));
-        events.extend(operation.returned.map(|returned| (returned, true, index, operation)));
+        let end = operation.returned.into_iter().chain(deadline_of(operation)).min();
+        events.extend(end.map(|end| (end, true, index, operation)));
     }
     // At equal times, sort calls before returns, so that such operations count as concurrent.
     events.sort_by_key(|(at, is_return, index, _)| (*at, *is_return, *index));
@@ -111,7 +124,9 @@ pub fn check(history: &[Operation]) -> Result<(), Violation> {
         }
         let Some(PendingOperation { bit, .. }) = open.get(&index) else { continue };
         let bit = *bit;
-        states = reachable_states(states, &open).into_iter().filter(|(done, _)| done & bit != 0).collect();
+        let is_optional = operation.returned.is_none();
+        states =
+            reachable_states(states, &open).into_iter().filter(|(done, _)| is_optional || done & bit != 0).collect();
         states = states.into_iter().map(|(done, value)| (done & !bit, value)).collect();
         open.remove(&index);
         open.values_mut().for_each(|other| other.behind &= !bit);
@@ -240,6 +255,19 @@ mod tests {
             assert!(check(&[unanswered(0, 0, action), read(2, Some(1)), read(4, None)]).is_err());
         }
         assert!(check(&[unanswered(0, 0, Action::IncrementUnseen), read(2, Some(2))]).is_err());
+    }
+
+    #[test]
+    fn write_without_a_reply_takes_no_effect_after_its_deadline() {
+        let deadline_of = |write: &Operation| write.returned.is_none().then_some(Duration::from_millis(1));
+        for (existed, found, is_valid) in [(true, None, true), (false, None, true), (false, Some(1), false)] {
+            let history = [
+                unanswered(0, 0, Action::Write(1)),
+                completed(1, 2, 3, Action::Delete(existed)),
+                completed(1, 4, 5, Action::Read(found)),
+            ];
+            assert_eq!(check_with_deadlines(&history, deadline_of).is_ok(), is_valid);
+        }
     }
 
     #[test]

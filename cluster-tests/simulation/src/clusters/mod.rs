@@ -6,6 +6,8 @@
 //! | `booting` | former members that boot in any order, or before their network |
 //! | `clients` | clients, and the replies that they got |
 //! | `scenarios` | the faults of a run |
+//! | `ailing` | one node that is frozen, blocked or lossy, with clients that give up |
+//! | `lossy` | what lost packets do to datagrams and connections |
 //! | `node` | the parts of one node, put together |
 //! | `partition` | a cluster that is cut in two, and which replies its minority may send |
 //! | `routine` | restarts in turn, replaced machines, thin links, slow nodes, changed configurations |
@@ -26,8 +28,10 @@
 //! `RONDACHE_SIM_SEEDS=500 cargo slow-test clusters::` runs many seeds.
 //! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
 
+mod ailing;
 mod booting;
 mod clients;
+mod lossy;
 mod node;
 mod partition;
 mod routine;
@@ -156,6 +160,26 @@ fn node_that_returns_just_before_a_death_serves_no_old_value() {
 #[test]
 fn frozen_quorum_does_not_undo_the_writes_of_a_node_that_went_on() {
     run_all(Scenario::FrozenQuorum, &[EmptyBeginning, Checked(NoOutdatedValue)]);
+}
+
+#[test]
+fn frozen_node_runs_no_write_that_has_waited_for_it() {
+    run_all(Scenario::GivingUp, &[Failover, CoveragePoint::GivenUp, Checked(Linearizable), Checked(OldKeysStay)]);
+}
+
+#[test]
+fn blocked_workers_cost_no_key() {
+    run_all(Scenario::Blocked, &[Failover, CoveragePoint::GivenUp, Checked(OldKeysStay)]);
+}
+
+#[test]
+fn lossy_node_costs_no_key() {
+    run_all(Scenario::Lossy, &[Failover, TwoOwners, Checked(OldKeysStay)]);
+}
+
+#[test]
+fn frozen_node_expires_no_living_key() {
+    run_all(Scenario::Renewing, &[Failover, CoveragePoint::ExpiredEvent]);
 }
 
 #[test]

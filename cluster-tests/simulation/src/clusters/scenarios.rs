@@ -6,7 +6,7 @@ use rondache_cluster::table::REPLICAS_MAX;
 use rondache_config::cluster::{PartitionPolicy, ReadFrom};
 
 use super::{
-    booting,
+    ailing, booting,
     partition::cut_in_two,
     routine,
     world::{CoveragePoint, Options, Workload, World},
@@ -78,6 +78,14 @@ pub(super) enum Scenario {
     Reconfiguration,
     /// Under `majority`, at least half of the nodes freeze. Another one fails when they continue.
     FrozenQuorum,
+    /// A node freezes. Clients give up, and repeat their requests at other nodes.
+    GivingUp,
+    /// As `GivingUp`, but the node's workers are blocked while it gossips.
+    Blocked,
+    /// As `GivingUp`, but the node loses a third of its packets.
+    Lossy,
+    /// A node freezes while TTLs are renewed, and clients subscribe to keyspace events.
+    Renewing,
     /// A node with files reboots, and cannot reach the others at first.
     LateReboot,
     /// Some nodes die, the others stop, and all boot in any order.
@@ -97,8 +105,9 @@ impl Scenario {
     pub(super) fn options(self, random: &mut fastrand::Rng) -> Options {
         let write_acks = usize::from(match self {
             Self::Several | Self::Replicas | Self::Dwindling | Self::Upgrade => true,
-            Self::Rivals => false,
-            Self::ThinLinks | Self::FrozenQuorum => random.u8(..4) == 0,
+            Self::Rivals | Self::Renewing => false,
+            Self::GivingUp => random.bool(),
+            Self::ThinLinks | Self::FrozenQuorum | Self::Blocked | Self::Lossy => random.u8(..4) == 0,
             // Mostly use `write-acks 0` in these scenarios, because otherwise an isolated node could not write.
             Self::Rough | Self::Split | Self::Returning | Self::Flapping | Self::Restart | Self::Shattered => {
                 random.u8(..3) == 0
@@ -119,6 +128,12 @@ impl Scenario {
                 Options { policy: PartitionPolicy::Majority, ..options }
             }
             Self::FrozenQuorum => Options { policy: PartitionPolicy::Majority, ..options },
+            Self::GivingUp | Self::Blocked | Self::Lossy => {
+                let policy = if random.u8(..4) == 0 { PartitionPolicy::Majority } else { PartitionPolicy::Available };
+                let asks = if random.bool() { Workload::Several } else { Workload::One };
+                Options { policy, asks, client_timeout_ms: Some(random.u64(500..2_500)), ..options }
+            }
+            Self::Renewing => Options { has_subscribers: true, skew_ms_max: 0, ..options },
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
             Self::Pressure => Options { lacks_memory: true, ..options },
             Self::Blackout => Options { has_dir: true, may_start_alone: random.bool(), ..options },
@@ -143,6 +158,7 @@ impl Scenario {
     pub(super) fn play(self, world: &mut World) {
         let nodes = world.random.usize(match self {
             Self::Split | Self::Returning | Self::Flapping | Self::Restart => 2..6,
+            Self::GivingUp | Self::Blocked => 2..6,
             Self::FullRows => 9..11,
             Self::InTurn | Self::ThinLinks => 2..5,
             Self::Autoscaling | Self::Reconfiguration => 3..4,
@@ -185,6 +201,9 @@ impl Scenario {
                 Self::Split => play_partition(world),
                 Self::Returning => play_return_then_crash(world),
                 Self::FrozenQuorum => play_frozen_quorum(world),
+                Self::GivingUp | Self::Renewing => ailing::freeze_one_node(world),
+                Self::Blocked => ailing::block_workers(world),
+                Self::Lossy => ailing::lose_packets(world),
                 Self::Shattered => play_stepwise_heal_with_crash(world),
                 Self::Flapping => play_repeated_isolation(world),
                 Self::InTurn => routine::restart_in_turn(world),

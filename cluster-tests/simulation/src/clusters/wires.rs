@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use rondache_cluster::simulation::Network;
 use rondache_protocol::bus::identity::Identity;
 
+use super::lossy::{LossyHost, TCP_TIMEOUT_MS};
+
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WirePurpose {
@@ -39,13 +41,15 @@ pub(super) struct Wire {
     /// The node that passes the bytes on, if the two ends cannot reach each other.
     pub(super) via: Option<Endpoint>,
     pub(super) is_open: bool,
-    used_for: WirePurpose,
+    pub(super) used_for: WirePurpose,
     /// For each sender: when its last bytes arrive.
     last_ms: [u64; 2],
     /// For each sender: bytes that are delivered after the end of a cut.
     held: [VecDeque<Vec<u8>>; 2],
     held_since_ms: Option<u64>,
     patience_ms: u64,
+    /// When the connection breaks, because a packet was lost too often.
+    breaks_ms: Option<u64>,
 }
 
 /// How long a connection survives a partition with undelivered bytes: see `set_tcp_timeouts` in `bus/relay.rs`.
@@ -80,6 +84,7 @@ impl Wires {
             held: Default::default(),
             held_since_ms: None,
             patience_ms: random.u64(SEND_TIMEOUT_MS),
+            breaks_ms: None,
         };
         self.wires.insert(self.dialled, wire);
         self.dialled
@@ -119,6 +124,9 @@ impl Wires {
     pub(super) fn poll_stalled_wires(&mut self, network: &Network, now_ms: u64) -> (Vec<u64>, Vec<DelayedBytes>) {
         let (mut given_up, mut goes_on) = (Vec::new(), Vec::new());
         for (id, wire) in &mut self.wires {
+            if wire.breaks_ms.is_some_and(|breaks_ms| now_ms >= breaks_ms) {
+                given_up.push(*id);
+            }
             let Some(since_ms) = wire.held_since_ms else { continue };
             if now_ms - since_ms > wire.patience_ms {
                 given_up.push(*id);
@@ -146,6 +154,19 @@ impl Wire {
     /// Which end of the connection a node is: 0 if it has dialled, 1 if it has accepted.
     pub(super) fn side_of(&self, node_identity: &Identity) -> usize {
         usize::from(self.ends[0].1 != *node_identity)
+    }
+
+    /// May lose the packet that `side` sends now. Bytes that wait behind a lost packet arrive together with it.
+    pub(super) fn risk_packet(&mut self, side: usize, lossy: &LossyHost, random: &mut fastrand::Rng, now_ms: u64) {
+        if !lossy.is_between((self.ends[0].0, self.ends[1].0)) || self.last_ms[side] > now_ms {
+            return;
+        }
+
+        let delay_ms = lossy.packet_delay_ms(random);
+        self.last_ms[side] = now_ms + delay_ms;
+        if delay_ms > TCP_TIMEOUT_MS {
+            self.breaks_ms.get_or_insert(now_ms + TCP_TIMEOUT_MS);
+        }
     }
 
     /// Returns when bytes that `side` sends now will arrive. Returns `None` if they are held, together with all later

@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
 use rondache_cluster::simulation::is_trace_enabled;
 use rondache_config::cluster::ReadFrom;
-use rondache_linearizable::{Action, Operation, check};
+use rondache_linearizable::{Action, Operation, check_with_deadlines};
 use rondache_protocol::resp::value::Value;
 
 use super::{
@@ -25,6 +26,8 @@ const VALUE_STEP: i64 = 1000;
 /// How stale a read from a replica may be. A replica whose stream has broken serves old values until it reconnects, or
 /// its owner drops it.
 const REPLICA_STALENESS_MAX: Duration = Duration::from_secs(3);
+/// After a longer absence a node must run no write that has waited for it. This is the default `suspicion-timeout`.
+const SHORT_ABSENCE_MS_MAX: u64 = 1_200;
 
 /// A key that was set with a TTL.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +75,12 @@ pub(in crate::clusters) struct History {
     pub(in crate::clusters) errors: Vec<SeenError>,
     /// For each call: when the client got the replies, or lost its connection.
     ended: BTreeMap<usize, Duration>,
+    /// The calls whose clients have closed their connections, and so get no replies.
+    pub(super) closed_calls: BTreeSet<usize>,
+    /// The hosts that were frozen, and when.
+    absences: Vec<(usize, Range<u64>)>,
+    /// For each call that was under way when its node began a long absence: when that absence ceased to be short.
+    deadlines: BTreeMap<usize, Duration>,
     /// The failovers of each slot, in ascending order of time.
     failovers: BTreeMap<u16, Vec<Duration>>,
     pub(in crate::clusters) answered: u64,
@@ -133,8 +142,40 @@ impl History {
         }
     }
 
+    pub(in crate::clusters) fn note_absence(&mut self, host: usize, while_ms: Range<u64>) {
+        self.end_absence(host, while_ms.start);
+        self.absences.push((host, while_ms));
+    }
+
+    /// Ends a host's absence earlier than planned.
+    pub(in crate::clusters) fn end_absence(&mut self, host: usize, now_ms: u64) {
+        if let Some((_, while_ms)) = self.absences.iter_mut().rfind(|(absent, _)| *absent == host) {
+            while_ms.end = while_ms.end.min(now_ms);
+        }
+    }
+
+    /// The start of the first long absence of the call's node that the call has waited for.
+    fn long_absence_start_ms(&self, call: &Call) -> Option<u64> {
+        let mut absences = self.absences.iter().filter(|(host, _)| *host == call.host).map(|(_, while_ms)| while_ms);
+        absences.find(|it| call.called_ms < it.end && it.end - it.start > SHORT_ABSENCE_MS_MAX).map(|it| it.start)
+    }
+
+    /// Whether the call was sent during a long absence of its node. Its writes must then have no effect.
+    fn was_sent_to_absent_node(&self, call: &Call) -> bool {
+        self.long_absence_start_ms(call).is_some_and(|start_ms| start_ms < call.called_ms)
+    }
+
+    /// The time after which a write must not take effect, with or without a reply.
+    fn deadline_of(&self, operation: &Operation) -> Option<Duration> {
+        self.deadlines.get(&operation.client).copied().filter(|_| !matches!(operation.action, Action::Read(_)))
+    }
+
     /// Records the replies to a call.
     pub(super) fn record_call_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
+        if self.closed_calls.remove(&call.client) {
+            return self.record_unanswered_call(call, now);
+        }
+
         self.record_call_end(call, now);
         let mut replies = parse_replies(replies);
         let pushes = replies.iter().take_while(|reply| matches!(reply, Value::Push(_))).count();
@@ -166,6 +207,9 @@ impl History {
         }
         match outcome {
             Ok(actions) => {
+                let is_late = ask.is_write() && self.was_sent_to_absent_node(call);
+                assert!(!is_late, "{ask:?} of {} ms has run after an absence of host {}", call.called_ms, call.host);
+
                 self.answered += 1;
                 match (ask, reply) {
                     (&ClientRequest::SetWithTtl(slot, value, ttl_ms), _) => {
@@ -206,9 +250,16 @@ impl History {
 
     fn record_call_end(&mut self, call: &Call, now: Now) {
         self.ended.insert(call.client, Duration::from_millis(now.ms));
+        if let Some(start_ms) = self.long_absence_start_ms(call) {
+            self.deadlines.insert(call.client, Duration::from_millis(start_ms + SHORT_ABSENCE_MS_MAX));
+        }
     }
 
     fn record_unknown_outcome(&mut self, call: &Call, ask: &ClientRequest) {
+        if self.was_sent_to_absent_node(call) {
+            return;
+        }
+
         match ask {
             ClientRequest::Push(_, element) => _ = self.queues.maybe_pushed.insert(*element),
             ClientRequest::Pop(_) => self.queues.maybe_popped += 1,
@@ -240,6 +291,11 @@ impl History {
         now: Now,
     ) -> Result<(), String> {
         let (promise, now) = (faults.expected_guarantee(options), Duration::from_millis(now.ms));
+        // The node may have forwarded a write before its absence, and a delay after that is a documented limit.
+        if faults.may_delay_remote_requests() {
+            self.deadlines.clear();
+        }
+
         let mut next = BTreeMap::new();
         for (subject, mut operations) in std::mem::take(&mut self.operations) {
             let value = read(subject);
@@ -263,7 +319,8 @@ impl History {
                 // Whole databases are exempt: after a partition the winning side keeps its data, even if it is
                 // outdated.
                 _ => {
-                    options.is_whole || value.is_none_or(|value| is_current_value(value, subject, &operations, faults))
+                    options.is_whole
+                        || value.is_none_or(|value| is_current_value(value, subject, &operations, faults, self))
                 }
             };
             if !is_right {
@@ -282,6 +339,7 @@ impl History {
             return Err(format!("a client has cached {cached:?} for {subject:?}, which is {:?}", read(*subject)));
         }
         (self.operations, self.ended) = (next, BTreeMap::from([(0, Duration::ZERO)]));
+        self.absences.clear();
         self.queues = Queues { pushed: left.iter().copied().collect(), ..Queues::default() };
         Ok(())
     }
@@ -305,7 +363,9 @@ impl History {
         let kept =
             operations.iter().filter(|operation| !self.read_may_be_undone_by_failover(slot, operation, operations));
         let history: Vec<Operation> = kept.map(as_of_before).chain([last]).collect();
-        check(&history).inspect_err(|violation| eprintln!("{violation:?}")).is_ok()
+        check_with_deadlines(&history, |operation| self.deadline_of(operation))
+            .inspect_err(|violation| eprintln!("{violation:?}"))
+            .is_ok()
     }
 
     /// Whether a read has seen a write that was still unacknowledged at the slot's next failover, which may have undone
@@ -341,7 +401,13 @@ impl History {
 }
 
 /// Whether a value stems from a write that no acknowledged replacement or deletion has followed.
-fn is_current_value(value: i64, subject: CheckedKey, operations: &[Operation], faults: &Faults) -> bool {
+fn is_current_value(
+    value: i64,
+    subject: CheckedKey,
+    operations: &[Operation],
+    faults: &Faults,
+    history: &History,
+) -> bool {
     let counts = |write: &&Operation| {
         let is_safe = |at: Duration| {
             !faults.may_have_lost_write(subject.slot, write.called.as_millis() as u64..=at.as_millis() as u64)
@@ -355,5 +421,7 @@ fn is_current_value(value: i64, subject: CheckedKey, operations: &[Operation], f
         Action::Increment(_) | Action::IncrementUnseen => value < VALUE_STEP,
         Action::Read(_) | Action::Delete(_) | Action::DeleteUnseen => false,
     };
-    operations.iter().filter(is_source).any(|source| source.returned.is_none_or(|at| at >= latest))
+    let may_be_last =
+        |source: &Operation| source.returned.into_iter().chain(history.deadline_of(source)).all(|at| at >= latest);
+    operations.iter().filter(is_source).any(may_be_last)
 }

@@ -23,7 +23,7 @@ use rondache_protocol::{
 };
 use rondache_system::clock;
 
-use self::ask::Call;
+use self::ask::{Call, ClientRequest};
 pub(super) use self::{
     ask::{CheckedKey, Role, hash_tag_of, list_key_of, number_in_read_reply, parse_replies},
     history::{History, MinorityReply, SeenError, TtlWrite},
@@ -91,6 +91,19 @@ enum State {
     Confirming(Call, RemoteBatchKey, ReplicaAckFuture),
 }
 
+impl State {
+    fn call(&self) -> Option<&Call> {
+        match self {
+            Self::Idle { .. } => None,
+            Self::Held(call)
+            | Self::Blocked(call, ..)
+            | Self::Unblocked(call, ..)
+            | Self::Waiting(call, _)
+            | Self::Confirming(call, ..) => Some(call),
+        }
+    }
+}
+
 /// A connection to a node.
 struct Connection {
     host: usize,
@@ -102,11 +115,13 @@ pub(super) struct Client {
     role: Role,
     connection: Option<Connection>,
     state: State,
+    /// Whether the application has turned to another node. This one still has the request.
+    has_given_up: bool,
 }
 
 impl Client {
     pub(super) fn new(role: Role, now: Now) -> Self {
-        Self { role, connection: None, state: State::Idle { until_ms: now.ms } }
+        Self { role, connection: None, state: State::Idle { until_ms: now.ms }, has_given_up: false }
     }
 
     /// The host that the client is connected to.
@@ -117,6 +132,59 @@ impl Client {
     /// Whether the client waits for no reply, and may connect to another node.
     pub(super) fn is_idle(&self) -> bool {
         matches!(self.state, State::Idle { .. })
+    }
+
+    pub(super) fn may_give_up(&self) -> bool {
+        matches!(self.role, Role::Plain(_)) && !self.has_given_up
+    }
+
+    /// Whether the client has given up, and its node is done with the request.
+    pub(super) fn is_gone(&self) -> bool {
+        self.has_given_up && self.is_idle()
+    }
+
+    pub(super) fn waited_ms(&self, now: Now) -> u64 {
+        self.state.call().map_or(0, |call| now.ms - call.called_ms)
+    }
+
+    /// If the client is idle, sends requests that stay in the socket until the node reads again.
+    pub(super) fn send_unread(
+        &mut self,
+        history: &mut History,
+        now: Now,
+        random: &mut fastrand::Rng,
+        options: &Options,
+    ) {
+        if let Some(host) = self.host().filter(|_| self.is_idle())
+            && let Some(call) = history.next(self.role, random, options, host, now)
+        {
+            self.state = State::Held(call);
+        }
+    }
+
+    /// Returns a client that repeats the requests at another node. The first node keeps them, even if the client
+    /// `closes` the connection: a node reads what was sent before the end.
+    pub(super) fn give_up(
+        &mut self,
+        closes: bool,
+        (host, node): (usize, &SimNode),
+        history: &mut History,
+        now: Now,
+    ) -> Self {
+        self.has_given_up = true;
+        let call = self.state.call().expect("a client that waits");
+        history.closed_calls.extend(closes.then_some(call.client));
+
+        // The checks of lists and of deadlines need each value to be written once.
+        let may_repeat = |ask: &&ClientRequest| !matches!(ask, ClientRequest::Push(..) | ClientRequest::SetWithTtl(..));
+        let asks = Vec::from_iter(call.asks.iter().filter(may_repeat).cloned());
+
+        let mut successor = Self::new(self.role, now);
+        successor.connect(host, node, history);
+        if !asks.is_empty() {
+            successor.state = State::Held(history.new_call(self.role, asks, host, now));
+        }
+        successor
     }
 
     pub(super) fn connect(&mut self, host: usize, node: &SimNode, history: &mut History) {

@@ -40,6 +40,7 @@ use rondache_protocol::{
 };
 use rondache_runtime::{
     lifecycle::{
+        expiring::ExpiryRounds,
         member::coordination::{Coordination, Output, TICK},
         snapshots::files::LastRunFiles,
     },
@@ -61,7 +62,7 @@ use rondache_system::clock;
 use self::streams::Streams;
 use super::{
     clients::parse_replies,
-    world::{EXTRAS, Options},
+    world::{BlockedWorkers, EXTRAS, Options},
 };
 
 /// The seed of the cluster's key hashes, which its first node would choose at random.
@@ -77,6 +78,8 @@ const DEPARTURE_LINGER_MS: u64 = 500;
 const SEED_RECHECK_INTERVAL_MS: u64 = 30_000;
 /// The pause between two attempts to join, and to reach a member whose address refuses connections.
 const JOIN_PAUSE_MS: u64 = 300;
+/// The interval of the sweep for expired keys, as in `lifecycle/expiring.rs`.
+const SWEEP_INTERVAL_MS: u64 = 100;
 
 /// A message to another node that does not use a simulated TCP connection (`Wire`).
 #[derive(Debug)]
@@ -104,6 +107,11 @@ pub(super) struct SimNode {
     coordination: Coordination,
     pub(super) membership: Membership,
     pub(super) worker: Worker,
+    pub(super) blocked_workers: BlockedWorkers,
+    /// A client that has subscribed to `expired` events, if the scenario has such clients.
+    subscriber: Option<Session>,
+    sweep: ExpiryRounds,
+    sweep_due_ms: u64,
     pub(super) streams: Streams,
     pub(super) forwards: ForwardingLinks,
     pub(super) outbox: Vec<OutgoingMessage>,
@@ -165,6 +173,12 @@ impl SimNode {
         for (name, value) in EXTRAS.into_iter().filter(|_| options.configures_extras) {
             parameters::lookup(name).expect("a setting").set(&mut settings, value).expect("a valid value");
         }
+        if options.has_subscribers {
+            parameters::lookup("notify-keyspace-events")
+                .expect("a setting")
+                .set(&mut settings, "Ex")
+                .expect("a valid value");
+        }
         let path = saved::file_name(BUS_PORT);
         let mut file = ClusterFile { before: SavedCluster::read(&path).expect("a whole file"), path };
         let last_run_files = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
@@ -209,6 +223,10 @@ impl SimNode {
             ),
             membership: Membership::new(me, tuning, fastrand::u64(..), now.ms),
             worker: Worker::without_sockets(&node),
+            blocked_workers: BlockedWorkers::None,
+            subscriber: None,
+            sweep: ExpiryRounds::new(&node),
+            sweep_due_ms: now.ms,
             streams: Streams::default(),
             forwards: ForwardingLinks::default(),
             outbox: Vec::new(),
@@ -331,6 +349,33 @@ impl SimNode {
             if !self.node.is_withdrawn() {
                 self.node.record_freeze_guard_heartbeat();
             }
+        }
+    }
+
+    pub(super) fn subscribe_to_expired_keys(&mut self) {
+        let addr = self.membership.me().addrs.bus;
+        let mut session = Session::logged_in(self.node.clients.register(addr, addr, -1, clock::unix_ms()));
+        self.run_in_session(&mut session, "PSUBSCRIBE __keyevent@*__:expired");
+        self.subscriber = Some(session);
+    }
+
+    /// The keys of the events that the subscriber has got since the last call.
+    pub(super) fn take_expired_keys(&self) -> Vec<String> {
+        let mut mail = Vec::new();
+        assert!(self.subscriber.as_ref().and_then(|session| session.client.mailbox.take(&mut mail)).is_none());
+
+        let key_of = |event: Value| match event {
+            Value::Array(parts) => parts[3].to_text(),
+            other => panic!("{other:?} is no event"),
+        };
+        parse_replies(&mail).into_iter().map(key_of).collect()
+    }
+
+    /// Removes expired keys. A round visits all 1024 shards, so only scenarios with subscribers pay for it.
+    pub(super) fn sweep_if_due(&mut self, now: Now) {
+        if self.subscriber.is_some() && now.ms >= self.sweep_due_ms {
+            self.sweep_due_ms = now.ms + SWEEP_INTERVAL_MS;
+            self.sweep.run_without_pauses(&self.node);
         }
     }
 

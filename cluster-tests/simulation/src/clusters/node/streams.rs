@@ -119,7 +119,7 @@ impl SimNode {
     pub(in crate::clusters) fn take_stream_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
         let (mut out, mut ended) = (Vec::new(), Vec::new());
         let cx = Context::from_waker(Waker::noop());
-        for feeding in &self.streams.feeding {
+        for feeding in self.streams.feeding.iter().filter(|it| !self.blocked_workers.contains(it.outgoing.stream)) {
             let Some(wire) = feeding.wire.filter(|_| feeding.has_resumed) else { continue };
             while feeding.outgoing.poll_work(&cx).is_ready() {
                 self.replication.report_stream_events(&feeding.outgoing);

@@ -6,8 +6,8 @@ use rondache_config::cluster::PartitionPolicy;
 use rondache_peers::thread::net::JoinedAs;
 use rondache_protocol::resp::value::Value;
 
-use super::{Host, World};
-use crate::clusters::{node::SimNode, scenarios::SETTLE_TIMEOUT_MS};
+use super::{BlockedWorkers, Host, World};
+use crate::clusters::{lossy::LossyHost, node::SimNode, scenarios::SETTLE_TIMEOUT_MS};
 
 /// The largest number of hosts.
 const HOSTS_MAX: usize = 7;
@@ -33,6 +33,9 @@ impl World {
         if self.host_by_node.is_empty() {
             node.enter_cluster(now, Vec::new(), JoinedAs::Founder);
         }
+        if self.options.has_subscribers {
+            node.subscribe_to_expired_keys();
+        }
         self.host_by_node.insert(node.identity, host);
         self.hosts[host].node = Some(Box::new(node));
         self.hosts[host].inbox.clear();
@@ -43,6 +46,7 @@ impl World {
         let Some(node) = self.hosts[host].node.take() else { return };
         self.hosts[host].inbox.clear();
         self.hosts[host].frozen_until_ms = 0;
+        self.history.end_absence(host, self.now_ms);
         self.faults.ends += 1;
         self.ledger.note_node_end(&node);
         self.hosts[host].disk.lose_power();
@@ -221,6 +225,26 @@ impl World {
         self.faults.mark_faulty([host], self.now_ms);
         self.faults.freezes_ms.insert(self.now_ms);
         self.hosts[host].frozen_until_ms = self.now_ms + ms;
+        self.history.note_absence(host, self.now_ms..self.now_ms + ms);
+    }
+
+    /// Blocks workers of a host's node until the faults end. Its other threads go on.
+    pub(in crate::clusters) fn block_workers(&mut self, host: usize, workers: BlockedWorkers) {
+        self.add_to_trace(&("block", host, workers));
+        self.faults.mark_faulty([host], self.now_ms);
+        self.faults.has_blocked_workers = true;
+        self.hosts[host].node.iter_mut().for_each(|node| node.blocked_workers = workers);
+    }
+
+    /// Lets a host lose packets until the faults end. At times it is then cut off, together with its clients.
+    pub(in crate::clusters) fn make_lossy(&mut self, host: usize) {
+        let lossy = LossyHost::new(host, &mut self.random);
+        self.add_to_trace(&("lose packets", &lossy));
+        self.lossy = Some(lossy);
+
+        self.faults.mark_faulty([host], self.now_ms);
+        self.faults.has_cut = true;
+        self.faults.is_split = true;
     }
 
     /// Sets a host's clock.
@@ -270,10 +294,14 @@ impl World {
         }
     }
 
-    /// Ends all faults of the network, and makes slow hosts fast again.
+    /// Ends all faults of the network, and lets slow hosts and blocked workers run again.
     pub(in crate::clusters) fn heal(&mut self) {
         self.add_to_trace(&"heal");
         self.network.heal();
+        self.lossy = None;
+        for node in self.hosts.iter_mut().filter_map(|host| host.node.as_mut()) {
+            node.blocked_workers = BlockedWorkers::None;
+        }
         self.faults.is_cut_in_halves = false;
         self.cut_off_retired_hosts();
         // Bytes that are queued on a thin link have their times of arrival already, so let them be sent anew.

@@ -9,7 +9,7 @@ use rondache_peers::{
 };
 use rondache_protocol::bus::identity::Identity;
 
-use super::{Event, NodeInput, World};
+use super::{BlockedWorkers, Event, NodeInput, World};
 use crate::clusters::{
     node::{OutgoingMessage, SimNode, bus_addr, host_at},
     wires::{Endpoint, WireEvent, WirePurpose},
@@ -30,8 +30,14 @@ impl World {
     fn send(&mut self, from: usize, to: usize, node_identity: Option<Identity>, what: NodeInput) {
         let via = self.relay_for(from, to);
         let first_hop = via.map_or(to, |(via, _)| via);
+        let passage_ms = match self.lossy.as_mut().filter(|lossy| lossy.is_between((from, to))) {
+            Some(lossy) => lossy.control_passage_ms(&mut self.random, (from, to), self.now_ms),
+            None => Some(self.now_ms),
+        };
+        let Some(passage_ms) = passage_ms else { return };
+
         if let Some(at_ms) =
-            self.network.arrival_ms(&mut self.random, TrafficKind::Control, (from, first_hop), self.now_ms)
+            self.network.arrival_ms(&mut self.random, TrafficKind::Control, (from, first_hop), passage_ms)
         {
             self.schedule_input(at_ms, to, node_identity, what);
         }
@@ -54,7 +60,13 @@ impl World {
             match parcel {
                 OutgoingMessage::Datagram(to, payload) => {
                     let to = host_at(&to);
-                    for at_ms in self.network.datagram_arrivals_ms(&mut self.random, (host, to), self.now_ms) {
+                    let passage_ms = match self.lossy.as_mut().filter(|lossy| lossy.is_between((host, to))) {
+                        Some(lossy) => lossy.datagram_passage_ms(&mut self.random, (host, to), self.now_ms),
+                        None => Some(self.now_ms),
+                    };
+                    let Some(passage_ms) = passage_ms else { continue };
+
+                    for at_ms in self.network.datagram_arrivals_ms(&mut self.random, (host, to), passage_ms) {
                         self.schedule_input(at_ms, to, None, NodeInput::Datagram(payload.clone()));
                     }
                 }
@@ -121,6 +133,15 @@ impl World {
             let dead = |info| MemberRecord { info, renewal: 0, dead_for_ms: Some(0) };
             let members = node.saved.members.iter().map(|member| dead(member.info.clone())).collect();
             node.enter_cluster(self.now(), members, JoinedAs::FounderAgain);
+        }
+    }
+
+    /// Whether a blocked worker would have to handle the input.
+    pub(super) fn awaits_worker(&self, node: &SimNode, what: &NodeInput) -> bool {
+        let NodeInput::Wire(wire, _) = what else { return false };
+        match self.wires.get(*wire).map(|wire| wire.used_for) {
+            Some(WirePurpose::Stream(stream, _)) => node.blocked_workers.contains(stream),
+            _ => node.blocked_workers == BlockedWorkers::All,
         }
     }
 
@@ -209,7 +230,10 @@ impl World {
         let wire = self.wires.dial(&mut self.random, [(from, me), (place, to)], via, used_for);
         if via.is_some() || self.network.is_connected_both_ways(from, place) {
             let head_start_ms = if via.is_some() { RELAY_FALLBACK_DELAY_MS } else { 0 };
-            let at_ms = self.now_ms + head_start_ms + self.network.delay_ms(&mut self.random, (from, place));
+            let lossy = self.lossy.as_ref().filter(|lossy| lossy.is_between((from, place)));
+            let handshake_ms = lossy.map_or(0, |lossy| lossy.handshake_delay_ms(&mut self.random));
+            let at_ms =
+                self.now_ms + head_start_ms + handshake_ms + self.network.delay_ms(&mut self.random, (from, place));
             self.schedule_input(at_ms, place, Some(to), NodeInput::Wire(wire, WireEvent::Accept(used_for, me)));
         }
         self.schedule_input(self.now_ms + DIAL_DEADLINE_MS, from, Some(me), NodeInput::Wire(wire, WireEvent::TimedOut));
@@ -232,6 +256,9 @@ impl World {
         let Some(used) = self.wires.get_mut(wire).filter(|_| !bytes.is_empty()) else { return };
         let side = used.side_of(from);
         let (place, node_identity) = used.ends[1 - side];
+        if let Some(lossy) = &self.lossy {
+            used.risk_packet(side, lossy, &mut self.random, self.now_ms);
+        }
         let arrival_ms = used.arrival_ms(side, &mut bytes, (&self.network, bytes_per_s), &mut self.random, self.now_ms);
         if let Some(at_ms) = arrival_ms {
             self.schedule_input(at_ms, place, Some(node_identity), NodeInput::Wire(wire, WireEvent::Bytes(bytes)));

@@ -34,6 +34,8 @@ pub(in crate::clusters) enum Guarantee {
 #[derive(Debug, Default)]
 pub(in crate::clusters) struct Faults {
     first_ms: Option<u64>,
+    /// How many faults were injected.
+    count: usize,
     /// The number of nodes when the round began.
     pub(super) nodes: usize,
     /// The hosts that were dead, frozen, slow, or on the smaller side of a cut.
@@ -52,6 +54,8 @@ pub(in crate::clusters) struct Faults {
     pub(super) is_cut_in_halves: bool,
     /// Whether replication streams were too thin for the writes.
     pub(super) has_thin_links: bool,
+    /// Whether workers were blocked, and with them their replication streams.
+    pub(super) has_blocked_workers: bool,
     /// Whether a node has seen an owner fail that had named it as lagging. Its replicas give no values then.
     pub(super) has_lagging_survivor: bool,
     /// Whether clients could write on both sides of a cut.
@@ -68,6 +72,12 @@ impl Faults {
     pub(super) fn mark_faulty(&mut self, hosts: impl IntoIterator<Item = usize>, now_ms: u64) {
         self.first_ms.get_or_insert(now_ms);
         self.faulty.extend(hosts);
+        self.count += 1;
+    }
+
+    /// Whether a request that one node has sent to another may have waited for long on its way.
+    pub(in crate::clusters) fn may_delay_remote_requests(&self) -> bool {
+        self.has_cut || self.faulty.len() > 1
     }
 
     pub(super) fn record_slots_served_by(&mut self, slots: SlotBits, node: Identity, now_ms: u64) {
@@ -87,7 +97,9 @@ impl Faults {
         match self.faulty.len() <= replicas {
             _ if options.lacks_memory => Guarantee::NoOutdatedValue,
             // The replicas behind a thin link may have been dropped.
-            _ if self.has_thin_links && self.ends > 0 || self.has_lagging_survivor => Guarantee::NoOutdatedValue,
+            _ if self.has_thin_links && self.ends > 0 => Guarantee::NoOutdatedValue,
+            // With a single fault, the owner has blamed a healthy replica.
+            _ if self.has_lagging_survivor && self.count > 1 => Guarantee::NoOutdatedValue,
             _ if is_exact => Guarantee::Linearizable,
             true => Guarantee::OldKeysStay,
             false if options.policy == PartitionPolicy::Majority && self.killed.is_empty() => Guarantee::OldKeysStay,
@@ -124,6 +136,7 @@ impl Faults {
         let is_unknown = may_be_unsent
             || self.has_cut
             || self.has_thin_links
+            || self.has_blocked_workers
             || self.killed.len() > 1
             || self.may_promote_replica_missing_write(*write_ms.end());
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();

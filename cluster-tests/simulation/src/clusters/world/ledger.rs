@@ -109,9 +109,9 @@ impl World {
     }
 
     /// The host's node, if it executes the slot's commands now.
-    fn node_if_serving(&self, host: usize, slot: u16) -> Option<&SimNode> {
+    pub(super) fn node_if_serving(&self, host: usize, slot: u16) -> Option<&SimNode> {
         self.switch_to_host(host);
-        self.hosts[host].node.as_deref().filter(|node| self.is_running(host) && node.serves_slot(slot))
+        self.hosts[host].node.as_deref().filter(|node| self.reads_requests(host) && node.serves_slot(slot))
     }
 
     fn assert_old_value_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(u64) -> bool) {

@@ -5,6 +5,7 @@ mod carrying;
 mod catalog;
 mod faults;
 mod ledger;
+mod renewals;
 mod upgrade;
 mod verdict;
 
@@ -37,6 +38,7 @@ pub(super) use self::{
 };
 use super::{
     clients::{Application, Client, History, Role, look_aside::LookAside},
+    lossy::LossyHost,
     node::{Now, SimNode},
     wires::{WireEvent, Wires},
 };
@@ -60,6 +62,21 @@ pub(super) enum Workload {
     Several,
 }
 
+/// The workers of a node that a command has blocked. Worker `n` serves the replication streams with the number `n`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BlockedWorkers {
+    None,
+    /// Another worker goes on serving the clients and the remote requests.
+    First,
+    All,
+}
+
+impl BlockedWorkers {
+    pub(super) fn contains(self, worker: u16) -> bool {
+        self == Self::All || self == Self::First && worker == 0
+    }
+}
+
 /// The options of a simulated cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Options {
@@ -67,6 +84,10 @@ pub(super) struct Options {
     pub(super) replicas: usize,
     pub(super) write_acks: usize,
     pub(super) clients: usize,
+    /// After this time without a reply, a plain client gives up and turns to another node. `None`: it waits.
+    pub(super) client_timeout_ms: Option<u64>,
+    /// Whether the nodes sweep expired keys, and clients subscribe to the events of that.
+    pub(super) has_subscribers: bool,
     /// The largest difference of a host's clock from the right time.
     pub(super) skew_ms_max: i64,
     pub(super) policy: PartitionPolicy,
@@ -103,6 +124,8 @@ impl Default for Options {
             replicas: 1,
             write_acks: 1,
             clients: 6,
+            client_timeout_ms: None,
+            has_subscribers: false,
             skew_ms_max: 0,
             policy: PartitionPolicy::Available,
             asks: Workload::One,
@@ -133,6 +156,10 @@ pub(super) enum CoveragePoint {
     /// The nodes on one side of a cut forgot the others.
     Forgotten,
     Eviction,
+    /// A client gave up a request that its node had not read.
+    GivenUp,
+    /// A subscriber got an `expired` event.
+    ExpiredEvent,
     /// A node loaded keys from a snapshot.
     Restored,
     /// A read shared the reply of an identical read.
@@ -196,6 +223,7 @@ pub(super) struct World {
     pub(super) history: History,
     pub(super) look_aside: LookAside,
     pub(super) network: Network,
+    lossy: Option<LossyHost>,
     pub(super) hosts: Vec<Host>,
     pub(super) options: Options,
     pub(super) now_ms: u64,
@@ -231,6 +259,7 @@ impl World {
             history: History::default(),
             look_aside: LookAside::default(),
             network: Network::default(),
+            lossy: None,
             hosts: Vec::new(),
             options,
             now_ms: 1_000,
@@ -345,6 +374,11 @@ impl World {
         self.now_ms >= *frozen_until_ms && node.as_ref().is_some_and(|node| !node.node.is_withdrawn())
     }
 
+    fn reads_requests(&self, host: usize) -> bool {
+        self.is_running(host)
+            && self.hosts[host].node.as_ref().is_some_and(|node| node.blocked_workers != BlockedWorkers::All)
+    }
+
     /// Sets this thread's clocks and disk to those of a host.
     pub(super) fn switch_to_host(&self, host: usize) {
         let skew_ms = self.hosts[host].skews_ms.last().map_or(0, |(_, skew_ms)| *skew_ms);
@@ -379,7 +413,9 @@ impl World {
             }
         }
         self.resume_or_break_stalled_wires();
+        self.run_impatient_clients();
         self.reconnect_idle_clients();
+        self.renew_keys_and_check_events();
         if self.are_clients_on
             && !self.options.is_shielded
             && self.random.u64(..catalog::MEAN_CHANGE_INTERVAL_MS / STEP_MS) == 0
@@ -408,12 +444,18 @@ impl World {
         let Some(mut node) = self.hosts[host].node.take() else { return };
         self.switch_to_host(host);
         let now = self.now();
+        node.sweep_if_due(now);
+
         // On a real node, clients and background work may run in either order.
         let clients_first = self.random.bool();
         if clients_first {
             self.run_clients_of(host, &mut node);
         }
         for what in std::mem::take(&mut self.hosts[host].inbox) {
+            if self.awaits_worker(&node, &what) {
+                self.hosts[host].inbox.push(what);
+                continue;
+            }
             self.trace_node_input(host, &what);
             self.handle(host, &mut node, what);
             node.process_events_and_outputs(now);
@@ -422,8 +464,10 @@ impl World {
         if !clients_first {
             self.run_clients_of(host, &mut node);
         }
-        self.dial(host, &mut node);
-        self.send_frames(host, &mut node);
+        if node.blocked_workers != BlockedWorkers::All {
+            self.dial(host, &mut node);
+            self.send_frames(host, &mut node);
+        }
         node.process_events_and_outputs(now);
         self.flush_outbox(host, &mut node);
         let has_ended = node.ends_ms.is_some_and(|ends_ms| now.ms >= ends_ms);
@@ -436,7 +480,7 @@ impl World {
     }
 
     fn run_clients_of(&mut self, host: usize, node: &mut SimNode) {
-        if !node.is_joined || !node.node.cluster.routing.is_clustered() {
+        if !node.is_joined || !node.node.cluster.routing.is_clustered() || node.blocked_workers == BlockedWorkers::All {
             return;
         }
         let now = self.now();
@@ -451,6 +495,35 @@ impl World {
         own.for_each(|client| client.process_invalidations(&mut self.history));
         for timed in std::mem::take(&mut self.history.timed) {
             self.note_deadline(timed);
+        }
+    }
+
+    /// Lets plain clients send to nodes that read nothing, and give up after their timeout.
+    fn run_impatient_clients(&mut self) {
+        let Some(timeout_ms) = self.options.client_timeout_ms else { return };
+        let now = self.now();
+        self.clients.retain(|client| !client.is_gone());
+
+        for at in 0..self.clients.len() {
+            let Some(host) = self.clients[at].host().filter(|_| self.are_clients_on && self.clients[at].may_give_up())
+            else {
+                continue;
+            };
+            let is_unread = !self.reads_requests(host);
+            if is_unread {
+                self.clients[at].send_unread(&mut self.history, now, &mut self.random, &self.options);
+            }
+            if self.clients[at].waited_ms(now) < timeout_ms {
+                continue;
+            }
+
+            let others = Vec::from_iter(self.active_hosts().into_iter().filter(|other| *other != host));
+            let Some(other) = self.random.choice(others) else { continue };
+            self.switch_to_host(other);
+            let node = self.hosts[other].node.as_deref().expect("an active host");
+            let successor = self.clients[at].give_up(self.random.bool(), (other, node), &mut self.history, now);
+            self.clients.push(successor);
+            self.reached.extend(is_unread.then_some(CoveragePoint::GivenUp));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rondache_cluster::{coordinator::placement::Placement, table::Row};
+use rondache_cluster::{coordinator::placement::Placement, simulation::is_trace_enabled, table::Row};
 use rondache_peers::status::ReplicationCount;
 use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use rondache_store::replicate::testing::slot_key_digests;
@@ -39,6 +39,8 @@ pub(super) struct InvariantState {
     disputed_since_ms: BTreeMap<u16, u64>,
     /// The digest of each node's slot table at its last check.
     table_digests: BTreeMap<Identity, u64>,
+    /// The last line of the trace for each host and slot.
+    printed_slots: BTreeMap<(usize, u16), String>,
     /// For each slot and value with a TTL: the latest possible deadline on any host's clock.
     deadlines: BTreeMap<(u16, i64), u64>,
 }
@@ -57,12 +59,38 @@ impl World {
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
+        self.print_changed_slots();
         if self.now_ms.is_multiple_of(COVERAGE_INTERVAL_MS) {
             self.record_coverage();
         }
         let served: Vec<SlotBits> = (0..self.hosts.len()).map(|host| self.record_served_slots(host)).collect();
         for slot in 0..self.options.slots {
             self.check_slot_served_by_one_node(slot, &served);
+        }
+    }
+
+    /// Shows in the trace what each node knows of each slot, so that `grep` finds the story of a lost key.
+    fn print_changed_slots(&mut self) {
+        if !is_trace_enabled() {
+            return;
+        }
+
+        for (host, node) in self.hosts.iter().enumerate().filter_map(|(host, at)| Some((host, at.node.as_ref()?))) {
+            let hosts = |nodes: &[Identity]| Vec::from_iter(nodes.iter().filter_map(|it| self.host_by_node.get(it)));
+            for slot in 0..self.options.slots {
+                let (role, _, Some(row)) = node.slot_state(slot) else { continue };
+                let holders = [hosts(&[row.owner]), hosts(&row.replicas), hosts(&row.learners)];
+                let is_named = node
+                    .view
+                    .get(&row.owner)
+                    .is_some_and(|it| it.info.lagging.with(node.identity.id) == it.info.lagging);
+                let live = hosts(&node.other_live_members());
+
+                let line = format!("{role:?}, holders {holders:?}, {:?}, sees {live:?}, lags: {is_named}", row.claim);
+                if self.checks.printed_slots.insert((host, slot), line.clone()).as_ref() != Some(&line) {
+                    eprintln!("{} slot {slot} at host {host}: {line}", self.now_ms);
+                }
+            }
         }
     }
 

@@ -38,7 +38,7 @@ const PAUSE_IF_FEW_EXPIRED: Duration = Duration::from_millis(10);
 
 /// Runs the sweep until the node shuts down.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register_worker() };
+    let mut rounds = ExpiryRounds::new(&node);
     let mut ticks = node.activity.ticks(TICK);
     loop {
         tokio::select! {
@@ -53,7 +53,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-struct ExpiryRounds {
+/// The state of the sweep.
+pub struct ExpiryRounds {
     sweeper: Sweeper,
     stats: Arc<CachePadded<WorkerStats>>,
 }
@@ -66,6 +67,18 @@ struct TimeSliceOutcome {
 }
 
 impl ExpiryRounds {
+    /// A sweep that begins with the first shard.
+    #[must_use]
+    pub fn new(node: &Node) -> Self {
+        Self { sweeper: Sweeper::default(), stats: node.stats.register_worker() }
+    }
+
+    /// Runs a round as one time slice, so that a simulation does not depend on the real time.
+    #[cfg(feature = "testing")]
+    pub fn run_without_pauses(&mut self, node: &Node) {
+        self.run_time_slice(node, Duration::MAX);
+    }
+
     /// Visits every shard once. Stops early at shutdown, if no key may be removed, or if active expiry is turned off.
     async fn run(&mut self, node: &Node) {
         let started = Instant::now();
@@ -175,7 +188,7 @@ mod tests {
     #[tokio::test]
     async fn a_round_removes_expired_keys_and_counts_them() {
         let node = node_with_expired_keys(3000);
-        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register_worker() };
+        let mut rounds = ExpiryRounds::new(&node);
         rounds.run(&node).await;
         assert_eq!((key_count(&node), node.stats.sum(|worker| worker.expired.get())), (0, 3000));
     }
@@ -184,7 +197,7 @@ mod tests {
     async fn a_switched_off_sweep_removes_nothing() {
         let node = node_with_expired_keys(10);
         node.housekeeping.switch_active_expiry(false);
-        let mut rounds = ExpiryRounds { sweeper: Sweeper::default(), stats: node.stats.register_worker() };
+        let mut rounds = ExpiryRounds::new(&node);
         rounds.run(&node).await;
         assert_eq!(key_count(&node), 10);
     }
