@@ -2,6 +2,7 @@
 //! separately, and runs one after another.
 
 mod advice;
+mod ailing;
 mod arrival;
 mod attacker;
 mod client;

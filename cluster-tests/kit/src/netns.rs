@@ -135,6 +135,22 @@ impl Network {
         self.run(machine, &format!("nft {chain} add rule inet test in {condition} drop"))
     }
 
+    /// Drops a share of the packets from one machine to another. The receiver drops them, so the sender gets no error.
+    ///
+    /// # Errors
+    /// `nft` fails.
+    pub fn lose_packets(&self, from: usize, to: usize, percent: u8) -> io::Result<()> {
+        self.drop_incoming_packets(to, &format!("ip saddr {} numgen random mod 100 < {percent}", self.addr(from)))
+    }
+
+    /// Makes a machine drop no packets any more.
+    ///
+    /// # Errors
+    /// `nft` fails.
+    pub fn accept_all_packets(&self, machine: usize) -> io::Result<()> {
+        self.run(machine, "nft flush ruleset")
+    }
+
     /// A command that runs `program` in a machine's namespace. It uses exec, so the child's process id is the
     /// program's.
     #[must_use]

@@ -9,7 +9,7 @@ mod certificates;
 mod cluster_facts;
 mod death;
 mod glide;
-mod javascript;
+pub(crate) mod javascript;
 mod redis_benchmark;
 mod redis_cli;
 mod redis_py;

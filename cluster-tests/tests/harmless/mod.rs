@@ -11,14 +11,14 @@ use rondache_test_kit::{
 };
 
 /// Three nodes whose slots have stopped moving.
-fn three_nodes(arguments: &[&str]) -> Vec<NodeProcess> {
+pub(crate) fn three_nodes(arguments: &[&str]) -> Vec<NodeProcess> {
     let mut nodes = ClusterProcess::start(3, arguments).nodes;
     wait_until_slot_tables_agree(&mut nodes);
     nodes
 }
 
 /// A key that begins with `prefix`, and that this node owns.
-fn key_owned_by(node: &NodeProcess, prefix: &str) -> String {
+pub(crate) fn key_owned_by(node: &NodeProcess, prefix: &str) -> String {
     let mut wire = Wire::connect(node.redirect_addr());
     let mut keys = (0..1000).map(|number| format!("{prefix}{number}"));
     keys.find(|key| !wire.query_text(&format!("EXISTS {key}")).starts_with("MOVED")).expect("the node owns slots")
@@ -31,6 +31,6 @@ fn eval(wire: &mut Wire, script: &str, key: &str) -> String {
 }
 
 #[track_caller]
-fn assert_contains(reply: &str, part: &str) {
+pub(crate) fn assert_contains(reply: &str, part: &str) {
     assert!(reply.contains(part), "expected {part:?} in {:?}", &reply[..reply.floor_char_boundary(300)]);
 }
