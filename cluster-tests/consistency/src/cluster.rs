@@ -22,15 +22,23 @@ use rondache_test_kit::{
     lines,
     netns::Network,
     process::{NodeProcess, wait_until_slot_tables_agree},
+    wire::{Wire, encode_request},
 };
 use tempfile::TempDir;
 
-use crate::workload::{self, KEYS_PER_WORKLOAD, KeyHistory, LEASE, Phase, RoundContext, Workload};
+use crate::{
+    probes::{self, FreezeProbes, UntouchedKeys},
+    workload::{self, KEYS_PER_WORKLOAD, KeyHistory, LEASE, Phase, RoundContext, Workload},
+};
 
 /// Three machines for the members, and one for a node that joins.
 pub(crate) const MACHINES: usize = 4;
 const PORT: u16 = 6379;
 const SECOND: Duration = Duration::from_secs(1);
+const LOSS_PERCENT: u8 = 33;
+/// Writes a key, and then computes for longer than a failover of a stalled node takes.
+const BLOCKING_SCRIPT: &str = "redis.call('SET', KEYS[1], 1) local last = redis.call('TIME')[1] + 13 \
+    repeat for _ = 1, 1e6 do end until redis.call('TIME')[1] + 0 >= last";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConsistencyMode {
@@ -64,11 +72,14 @@ impl ConsistencyMode {
 pub(crate) enum Fault {
     Kill,
     Freeze,
+    Script,
     Partition,
+    Loss,
     Clock,
     Join,
     Leave,
     Upgrade,
+    Reboot,
 }
 
 impl Fault {
@@ -76,7 +87,8 @@ impl Fault {
     /// members.
     pub(crate) fn random_order(rng: &mut Rng) -> Vec<Self> {
         use Fault::*;
-        let mut groups = [&[Kill][..], &[Freeze], &[Partition], &[Clock], &[Join, Leave], &[Upgrade]];
+        let mut groups =
+            [&[Kill][..], &[Freeze], &[Script], &[Partition], &[Loss], &[Clock], &[Join, Leave], &[Upgrade], &[Reboot]];
         rng.shuffle(&mut groups);
         groups.concat()
     }
@@ -90,13 +102,15 @@ impl Fault {
 #[derive(Clone, Debug)]
 pub(crate) struct FaultTimeline {
     pub(crate) fault: Fault,
-    /// The machine that the fault hits, if the fault is a kill, freeze, partition, clock jump or leave.
+    /// The machine that the fault hits, unless it hits all or none.
     pub(crate) victim: usize,
     /// The times just before and just after the fault was injected.
     pub(crate) onset: Range<Duration>,
     pub(crate) repair: Duration,
     /// When the nodes agreed on the slot table again after the repair.
     pub(crate) calm: Duration,
+    /// The broken promises that the [`probes`] have found.
+    pub(crate) breaches: Vec<String>,
 }
 
 /// The resources that all clusters share.
@@ -157,7 +171,7 @@ impl<'a> Cluster<'a> {
             }
             let victim = rng.usize(..self.nodes.len());
             // Inject the fault in its own thread, so that the clients are stopped even if it panics.
-            let event = scope.spawn(move || self.inject_and_repair_fault(stage, fault, victim)).join();
+            let event = scope.spawn(move || self.inject_and_repair_fault(stage, fault, victim, rng)).join();
             stage.enter(Phase::Over);
             let records = keys.into_iter().map(|key| key.join().expect("the last reads succeed")).collect();
             Ok((event.expect("the cluster recovers")?, records))
@@ -165,26 +179,45 @@ impl<'a> Cluster<'a> {
     }
 
     /// Injects a fault at node `at` and repairs it. Meanwhile it advances the `Phase` that controls the clients.
-    fn inject_and_repair_fault(&mut self, stage: &RoundContext, fault: Fault, at: usize) -> io::Result<FaultTimeline> {
+    fn inject_and_repair_fault(
+        &mut self,
+        stage: &RoundContext,
+        fault: Fault,
+        at: usize,
+        rng: &mut Rng,
+    ) -> io::Result<FaultTimeline> {
         let victim = self.machine_of(&self.nodes[at]);
+        let untouched = UntouchedKeys::write(self.nodes[at].addr(), fault);
         thread::sleep(SECOND);
+        let healthy = self.nodes[(at + 1) % self.nodes.len()].addr();
+        let mut probes = (fault == Fault::Freeze).then(|| FreezeProbes::prepare(self.nodes[at].addr(), healthy));
+
         let start = self.began.elapsed();
         match fault {
             Fault::Kill => self.nodes[at].kill(),
             Fault::Freeze => self.nodes[at].freeze(),
             Fault::Partition => self.change_links_to_other_machines(victim, Network::cut_link)?,
+            Fault::Script => self.start_blocking_script(at),
+            Fault::Loss => self.change_links_to_other_machines(victim, |network, from, to| {
+                network.lose_packets(from, to, LOSS_PERCENT)
+            })?,
+            Fault::Reboot => self.reboot(rng),
             Fault::Clock => self.step_clock(at, 3600)?,
             Fault::Join => self.add_node()?,
             Fault::Leave => self.remove(at),
             Fault::Upgrade => self.upgrade(),
         }
         let onset = start..self.began.elapsed();
+        probes.iter_mut().for_each(FreezeProbes::give_up_and_renew);
         thread::sleep(match fault {
             Fault::Kill | Fault::Clock => 2 * SECOND,
-            Fault::Freeze => 4 * SECOND,
+            Fault::Freeze => (onset.end + probes::TTL + SECOND).saturating_sub(self.began.elapsed()),
+            Fault::Script => 13 * SECOND,
+            Fault::Loss => 20 * SECOND,
             Fault::Partition => 7 * SECOND,
-            Fault::Join | Fault::Leave | Fault::Upgrade => Duration::ZERO,
+            Fault::Join | Fault::Leave | Fault::Upgrade | Fault::Reboot => Duration::ZERO,
         });
+
         stage.enter(Phase::Repair);
         let repair = self.began.elapsed();
         match fault {
@@ -192,7 +225,10 @@ impl<'a> Cluster<'a> {
             Fault::Freeze => self.nodes[at].thaw(),
             Fault::Partition => self.change_links_to_other_machines(victim, Network::restore_link)?,
             Fault::Clock => self.step_clock(at, 0)?,
-            Fault::Join | Fault::Leave | Fault::Upgrade => {}
+            Fault::Loss => {
+                self.change_links_to_other_machines(victim, |network, _, to| network.accept_all_packets(to))?
+            }
+            Fault::Script | Fault::Join | Fault::Leave | Fault::Upgrade | Fault::Reboot => {}
         }
         wait_until_slot_tables_agree(&mut self.nodes);
         let calm = self.began.elapsed();
@@ -200,7 +236,30 @@ impl<'a> Cluster<'a> {
         stage.enter(Phase::Quiet);
         // The shield may need three leases to drop a stale value. The extra half second is for the last `DEL`.
         thread::sleep(3 * LEASE + SECOND / 2);
-        Ok(FaultTimeline { fault, victim, onset, repair, calm })
+
+        let mut breaches = probes.map(FreezeProbes::find_breaches).unwrap_or_default();
+        breaches.extend(untouched.find_breach(healthy));
+        Ok(FaultTimeline { fault, victim, onset, repair, calm, breaches })
+    }
+
+    fn start_blocking_script(&self, at: usize) {
+        let mut wire = Wire::connect(self.nodes[at].redirect_addr());
+        let mut keys = (0..1_000).map(|number| format!("script:{number}"));
+        let key = keys.find(|key| wire.query_text(&format!("DEL {key}")) == "0").expect("the node owns slots");
+        wire.send_bytes(&encode_request(&["EVAL", BLOCKING_SCRIPT, "1", &key]));
+    }
+
+    /// Stops all nodes together, and starts them in any order, up to three seconds apart.
+    fn reboot(&mut self, rng: &mut Rng) {
+        self.nodes.iter().for_each(NodeProcess::terminate);
+        self.nodes.iter_mut().for_each(|node| assert!(node.wait().success(), "{}", node.log_tail()));
+
+        let mut order = Vec::from_iter(0..self.nodes.len());
+        rng.shuffle(&mut order);
+        for at in order {
+            thread::sleep(SECOND.mul_f64(3.0 * rng.f64()));
+            self.restart(at);
+        }
     }
 
     fn add_node(&mut self) -> io::Result<()> {
@@ -275,7 +334,7 @@ impl<'a> Cluster<'a> {
         let ConsistencyMode { write_acks, policy, read_from, .. } = self.mode;
         let line = format!(
             "--write-acks {write_acks} --partition-policy {policy} --read-from {read_from} --threads 2 \
-             --protected-mode no --cluster-secret only-for-the-consistency-report-{}",
+             --notify-keyspace-events Ex --protected-mode no --cluster-secret only-for-the-consistency-report-{}",
             self.first_machine
         );
         let mut arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();

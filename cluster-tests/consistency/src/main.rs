@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`cluster`] | the modes, the faults, and the course of a round |
 //! | [`workload`], [`connection`] | the clients |
+//! | [`probes`] | untouched keys, clients that give up, and a subscriber |
 //! | [`history`] | the recorded requests, and the model for Porcupine |
 //! | [`losses`] | counts what was lost |
 //! | [`promise`] | decides whether that was allowed |
@@ -13,6 +14,7 @@ mod cluster;
 mod connection;
 mod history;
 mod losses;
+mod probes;
 mod promise;
 mod report;
 #[cfg(test)]
@@ -41,7 +43,7 @@ const CONCURRENT_CLUSTERS: usize = 3;
 /// The line of docs/consistency.md after which this program writes its results.
 const RESULTS_MARKER: &str = "<!-- The program writes the rest of this page. -->\n";
 
-/// Checks what each mode loses in each fault. Needs root, `ip` and libfaketime.
+/// Checks what each mode loses in each fault. Needs root, `ip`, `nft` and libfaketime.
 #[derive(Parser)]
 struct Options {
     /// Chooses the order of the faults, their nodes, and the clients' commands [default: random]

@@ -13,6 +13,7 @@ use crate::{
 
 /// With `write-acks 0`, writes acknowledged within this time before the owner fails may be lost.
 const REPLICATION_LAG_MAX: Duration = Duration::from_millis(200);
+const SENDING_TIME_MAX: Duration = Duration::from_millis(200);
 /// A node without a quorum must refuse writes after this time, which docs/guarantees.md gives for three nodes.
 const MINORITY_WRITE_WINDOW_MAX: Duration = Duration::from_secs(3);
 
@@ -30,7 +31,11 @@ impl Promise {
     pub(crate) fn of(mode: ConsistencyMode, fault: Fault) -> Self {
         match fault {
             Fault::Kill | Fault::Freeze if mode.write_acks == 0 => Self::OnlyLatestWritesLost,
-            Fault::Partition if mode.write_acks == 0 || mode.policy == "available" => Self::NoOutdatedValueRemains,
+            // The blocked worker's stream stands still, so the last writes of its slots are spread over seconds.
+            Fault::Script if mode.write_acks == 0 => Self::NoOutdatedValueRemains,
+            Fault::Partition | Fault::Loss if mode.write_acks == 0 || mode.policy == "available" => {
+                Self::NoOutdatedValueRemains
+            }
             _ => Self::NothingLost,
         }
     }
@@ -54,6 +59,10 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
     if event.fault == Fault::Partition && mode.policy == "majority" && record.history.iter().any(is_write_of_minority) {
         return Some("a node without a quorum acknowledged a write");
     }
+    if record.history.iter().any(|write| is_late_write(event, write) && write.is_acknowledged()) {
+        return Some("a write has run that had waited for a frozen node");
+    }
+
     // If an owner dies with `write-acks 0`, its replica may keep an outdated value.
     let may_keep_outdated_value = promise == Promise::OnlyLatestWritesLost && event.fault == Fault::Kill;
     for (loss, time) in losses::find_in(record) {
@@ -85,6 +94,16 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
     }
 }
 
+/// Whether the request is a write that was sent to a frozen node. It must have no effect. A client records the time
+/// before it sends, so a write of the freeze's last moment may have been sent after it.
+fn is_late_write(event: &FaultTimeline, request: &Request) -> bool {
+    let is_during_fault = request.sent > event.onset.end && request.sent + SENDING_TIME_MAX < event.repair;
+    event.fault == Fault::Freeze
+        && request.machine == event.victim
+        && request.command != Command::Get
+        && is_during_fault
+}
+
 /// Whether the last value in a cached key's history may come from a slow load. A load is slow if it took longer than
 /// `LEASE` from its `GET` to its `SET`.
 fn may_end_with_slow_load(KeyHistory { history, .. }: &KeyHistory) -> bool {
@@ -103,6 +122,7 @@ fn history_without_allowed_anomalies(
 ) -> Vec<Request> {
     let mut history = record.history.clone();
     let last = history.pop();
+    history.retain(|request| !is_late_write(event, request));
     history.retain(|request| request.command != Command::Get || !is_read_exempt(mode, event, &record.history, request));
     if Promise::of(mode, event.fault) == Promise::OnlyLatestWritesLost {
         let is_recent = |request: &&mut Request| {
@@ -126,13 +146,21 @@ fn history_without_allowed_anomalies(
 fn is_read_exempt(mode: ConsistencyMode, event: &FaultTimeline, history: &[Request], read: &Request) -> bool {
     let is_during_fault = read.ended > event.onset.start && read.sent < event.calm;
     // Excuse reads at the isolated node: until a partition heals, each side serves its own values.
-    let is_cut_off = event.fault == Fault::Partition && read.machine == event.victim && is_during_fault;
+    let is_cut_off = match event.fault {
+        Fault::Partition => is_during_fault && read.machine == event.victim,
+        // The others still forward some reads to a node that is cut off only at times.
+        Fault::Loss => is_during_fault,
+        _ => false,
+    };
     // Excuse a read that saw a write which was not acknowledged yet, because a failover may undo that write.
     let is_unconfirmed = |write: &Request| {
         write.could_be_source_of(read) && (!write.is_acknowledged() || write.ended > read.sent.max(event.onset.start))
     };
-    let may_be_undone = matches!(event.fault, Fault::Kill | Fault::Freeze | Fault::Partition)
-        && read.sent < event.onset.end
-        && history.iter().any(is_unconfirmed);
+    let may_precede_failover = match event.fault {
+        Fault::Kill | Fault::Freeze | Fault::Partition | Fault::Loss => read.sent < event.onset.end,
+        Fault::Script => read.sent < event.repair,
+        _ => false,
+    };
+    let may_be_undone = may_precede_failover && history.iter().any(is_unconfirmed);
     mode.read_from != "owner" || is_cut_off || may_be_undone
 }

@@ -46,7 +46,7 @@ impl RoundResult {
         let losses = records.iter().flat_map(losses::find_in).collect();
         let breach =
             |record: &KeyHistory| Some(format!("{}: {}", record.key, promise::find_breach(mode, &event, record)?));
-        let breaches = records.iter().filter_map(breach).collect();
+        let breaches = records.iter().filter_map(breach).chain(event.breaches.iter().cloned()).collect();
         Self { mode, event, records, verdicts, losses, breaches }
     }
 

@@ -34,7 +34,7 @@ fn record(workload: Workload, steps: &[(Command, Outcome)]) -> KeyHistory {
 /// A fault that hits machine 0 at `from_ms`, and is repaired at `to_ms`.
 fn fault_timeline(fault: Fault, from_ms: u64, to_ms: u64) -> FaultTimeline {
     let [from, to] = [from_ms, to_ms].map(Duration::from_millis);
-    FaultTimeline { fault, victim: 0, onset: from..from, repair: to, calm: to }
+    FaultTimeline { fault, victim: 0, onset: from..from, repair: to, calm: to, breaches: Vec::new() }
 }
 
 #[test]
@@ -74,6 +74,17 @@ fn request_of_unknown_outcome_may_take_effect_late_or_never() {
             (CheckResult::Ok, vec![]),
             "{record:?}"
         );
+    }
+}
+
+#[test]
+fn write_that_has_waited_for_a_frozen_node_must_have_no_effect() {
+    let freeze = fault_timeline(Fault::Freeze, 500, 1_900);
+    for (outcome, last, is_breach) in
+        [(Refused, ONE, false), (Unknown, ONE, false), (Unknown, TWO, true), (ONE, TWO, true)]
+    {
+        let history = record(Workload::Register, &[(Set(1), ONE), (Set(2), outcome), (Get, last)]);
+        assert_eq!(find_breach(ConsistencyMode::STRICT, &freeze, &history).is_some(), is_breach, "{history:?}");
     }
 }
 
