@@ -10,7 +10,7 @@
 //! several writes that got no reply, where the time of this search grows exponentially.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
     time::Duration,
 };
 
@@ -118,7 +118,10 @@ pub fn check_with_deadlines(
     let mut open: BTreeMap<usize, PendingOperation<'_>> = BTreeMap::new();
     for (_, is_return, index, operation) in events {
         if !is_return {
-            let opened = PendingOperation::new(operation, open.values());
+            let mut opened = PendingOperation::new(operation, open.values());
+            if operation.returned.is_none() && deadline_of(operation).is_none() {
+                opened.behind |= bits_of_equal_unanswered(operation.action, &open);
+            }
             open.insert(index, opened);
             continue;
         }
@@ -135,6 +138,16 @@ pub fn check_with_deadlines(
         }
     }
     Ok(())
+}
+
+/// The operations without a reply that could stand in for a new one with this action. The search uses them first,
+/// instead of trying each subset.
+fn bits_of_equal_unanswered(action: Action, open: &BTreeMap<usize, PendingOperation<'_>>) -> u64 {
+    let equal = || open.values().filter(|other| other.operation.returned.is_none() && other.operation.action == action);
+    let bits: u64 = equal().map(|other| other.bit).sum();
+
+    let waits_for_its_pipeline = equal().any(|other| other.behind & !bits != 0);
+    if waits_for_its_pipeline { 0 } else { bits }
 }
 
 impl<'h> PendingOperation<'h> {
@@ -169,21 +182,31 @@ fn apply_matching_reads((mut done, value): SearchState, open: &BTreeMap<usize, P
     (done, value)
 }
 
-/// All states that result from `states` if any of the in-flight operations take effect, in any order.
+/// All states that result from `states` if any of the in-flight operations take effect, in any order. A state is left
+/// out if it only has used more operations without a reply than another, which can still use them.
 fn reachable_states(
     states: HashSet<SearchState>,
     open: &BTreeMap<usize, PendingOperation<'_>>,
 ) -> HashSet<SearchState> {
-    let mut reached: HashSet<SearchState> = states.into_iter().map(|state| apply_matching_reads(state, open)).collect();
-    let mut unseen: Vec<SearchState> = reached.iter().copied().collect();
-    while let Some((done, value)) = unseen.pop() {
-        for PendingOperation { operation, bit, .. } in open.values().filter(|open| open.may_take_effect(done)) {
-            if let Some(value) = operation.action.apply(value) {
-                let state = apply_matching_reads((done | bit, value), open);
-                if reached.insert(state) {
-                    unseen.push(state);
-                }
+    let unanswered: u64 = open.values().filter(|open| open.operation.returned.is_none()).map(|open| open.bit).sum();
+    let mut unseen = VecDeque::from_iter(states);
+    unseen.make_contiguous().sort_unstable_by_key(|(done, _)| (done & unanswered).count_ones());
+
+    let mut reached = HashSet::new();
+    let mut ways: HashMap<SearchState, Vec<u64>> = HashMap::new();
+    while let Some(state) = unseen.pop_front() {
+        let (done, value) = apply_matching_reads(state, open);
+        if unanswered != 0 {
+            let ways = ways.entry((done & !unanswered, value)).or_default();
+            if ways.iter().any(|way| way & !done == 0) {
+                continue;
             }
+            ways.push(done);
+        }
+
+        if reached.insert((done, value)) {
+            let possible = open.values().filter(|open| open.may_take_effect(done));
+            unseen.extend(possible.filter_map(|open| Some((done | open.bit, open.operation.action.apply(value)?))));
         }
     }
     reached
@@ -267,6 +290,17 @@ mod tests {
                 completed(1, 4, 5, Action::Read(found)),
             ];
             assert_eq!(check_with_deadlines(&history, deadline_of).is_ok(), is_valid);
+        }
+    }
+
+    #[test]
+    fn many_writes_without_a_reply_are_checked_in_time() {
+        let actions = (1..=20).flat_map(|number| [Action::Write(1_000 * number), Action::IncrementUnseen]);
+        let writes = Vec::from_iter((1..).zip(actions).map(|(client, action)| unanswered(client, 0, action)));
+
+        for (found, is_valid) in [(7_020, true), (7_021, false)] {
+            let history = [&writes[..], &[completed(0, 1, 2, Action::Read(Some(found)))]].concat();
+            assert_eq!(check(&history).is_ok(), is_valid);
         }
     }
 
