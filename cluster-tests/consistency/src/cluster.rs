@@ -37,8 +37,7 @@ const PORT: u16 = 6379;
 const SECOND: Duration = Duration::from_secs(1);
 const LOSS_PERCENT: u8 = 33;
 /// Writes a key, and then computes for longer than a failover of a stalled node takes.
-const BLOCKING_SCRIPT: &str = "redis.call('SET', KEYS[1], 1) local last = redis.call('TIME')[1] + 13 \
-    repeat for _ = 1, 1e6 do end until redis.call('TIME')[1] + 0 >= last";
+const BLOCKING_SCRIPT: &str = "redis.call('SET', KEYS[1], 1) local t = os.clock() while os.clock() < t + 13 do end";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConsistencyMode {

@@ -13,8 +13,8 @@ use super::owners::{assert_untouched_keys_exist, block_first_node, write_untouch
 #[test]
 #[ignore = ".ci/ignored ailing"]
 fn script_that_writes_and_computes_for_20_s_costs_no_key() {
-    let (mut nodes, mut runner) = block_first_node(20);
-    runner.read_line();
+    let (mut nodes, _runner) = block_first_node(20);
+    nodes[0].wait_until("has ended the script", |node| node.log().contains("makes progress again"));
 
     wait_until_slot_tables_agree(&mut nodes);
     assert_untouched_keys_exist(&mut nodes[1]);

@@ -49,10 +49,8 @@ pub(super) fn block_first_node(seconds: u32) -> (Vec<NodeProcess>, Wire) {
     let beside = (0..u32::MAX).find(|key| Some(slot_of(key.to_string().as_bytes())) == slot).expect("a key");
     nodes.sort_by_cached_key(|node| Wire::connect(node.redirect_addr()).query_text(&format!("EXISTS {beside}")) != "0");
 
-    let script = format!(
-        "redis.call('SET', KEYS[1], 'half') local last = redis.call('TIME')[1] + {seconds} \
-         repeat for _ = 1, 1e6 do end until redis.call('TIME')[1] + 0 >= last"
-    );
+    let script =
+        format!("redis.call('SET', KEYS[1], 'half') local t = os.clock() while os.clock() < t + {seconds} do end");
     let mut runner = nodes[0].connect_raw();
     runner.send_bytes(&encode_request(&["EVAL", &script, "1", &key_owned_by(&nodes[0], "script")]));
 
