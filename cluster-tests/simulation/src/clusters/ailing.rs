@@ -48,7 +48,8 @@ pub(super) fn lose_packets(world: &mut World) {
     // The node may not know that it has been failed over, and serve stale reads to the clients of any node.
     world.history.cut_off.extend(0..world.hosts.len());
 
-    world.make_lossy(host);
-    world.run_for_random(10_000..30_000);
+    let ms = world.random.u64(10_000..30_000);
+    world.make_lossy(host, ms);
+    world.run(ms);
     recover(world);
 }

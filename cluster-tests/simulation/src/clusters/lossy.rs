@@ -11,10 +11,14 @@ pub(super) const TCP_TIMEOUT_MS: u64 = 2_000;
 
 #[derive(Debug)]
 pub(super) struct LossyHost {
-    host: usize,
+    pub(super) host: usize,
     percent: u8,
+    /// When the fault ends. The time of a reconnection is drawn in advance, and must not outlast that.
+    until_ms: u64,
     /// Whether packets to the host are lost, too, and not only those from it.
     loses_incoming: bool,
+    /// How many packets a control message needs. The rows of 16,384 slots need more than the few simulated ones.
+    packets_per_message: u8,
     /// The control links from and to the host, by sender and receiver.
     links: BTreeMap<(usize, usize), ControlLink>,
 }
@@ -30,8 +34,15 @@ struct ControlLink {
 }
 
 impl LossyHost {
-    pub(super) fn new(host: usize, random: &mut fastrand::Rng) -> Self {
-        Self { host, percent: random.u8(30..=35), loses_incoming: random.bool(), links: BTreeMap::new() }
+    pub(super) fn new(host: usize, until_ms: u64, random: &mut fastrand::Rng) -> Self {
+        Self {
+            host,
+            until_ms,
+            percent: random.u8(30..=35),
+            loses_incoming: random.u8(..4) > 0,
+            packets_per_message: random.u8(1..=6),
+            links: BTreeMap::new(),
+        }
     }
 
     pub(super) fn is_between(&self, (from, to): (usize, usize)) -> bool {
@@ -71,7 +82,8 @@ impl LossyHost {
     ) -> Option<u64> {
         let mut link = self.links.remove(&hosts).unwrap_or_default();
         if now_ms > link.stalled_until_ms {
-            link = match self.packet_delay_ms(random) {
+            let delays_ms = (0..self.packets_per_message).map(|_| self.packet_delay_ms(random));
+            link = match delays_ms.max().unwrap_or(0) {
                 delay_ms @ ..=TCP_TIMEOUT_MS => ControlLink { stalled_until_ms: now_ms + delay_ms, ..link },
                 _ => self.reconnect(random, now_ms + TCP_TIMEOUT_MS),
             };
@@ -85,7 +97,7 @@ impl LossyHost {
     fn reconnect(&self, random: &mut fastrand::Rng, breaks_ms: u64) -> ControlLink {
         let mut open_ms = breaks_ms;
         loop {
-            let delay_ms = self.handshake_delay_ms(random);
+            let delay_ms = if open_ms < self.until_ms { self.handshake_delay_ms(random) } else { 0 };
             open_ms += delay_ms.min(TCP_TIMEOUT_MS);
             if delay_ms <= TCP_TIMEOUT_MS {
                 let unreachable_ms = breaks_ms + TCP_TIMEOUT_MS..open_ms;

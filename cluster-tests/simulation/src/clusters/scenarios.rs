@@ -129,9 +129,11 @@ impl Scenario {
             }
             Self::FrozenQuorum => Options { policy: PartitionPolicy::Majority, ..options },
             Self::GivingUp | Self::Blocked | Self::Lossy => {
+                // A second replica would hide most losses.
+                let replicas = if self == Self::Lossy { 1 } else { replicas };
                 let policy = if random.u8(..4) == 0 { PartitionPolicy::Majority } else { PartitionPolicy::Available };
-                let asks = if random.bool() { Workload::Several } else { Workload::One };
-                Options { policy, asks, client_timeout_ms: Some(random.u64(500..2_500)), ..options }
+                let asks = if random.bool() && self == Self::GivingUp { Workload::Several } else { Workload::One };
+                Options { replicas, policy, asks, client_timeout_ms: Some(random.u64(500..2_500)), ..options }
             }
             Self::Renewing => Options { has_subscribers: true, skew_ms_max: 0, ..options },
             Self::Split => Options { forget_after: FORGET_AFTER, ..options },
@@ -159,6 +161,7 @@ impl Scenario {
         let nodes = world.random.usize(match self {
             Self::Split | Self::Returning | Self::Flapping | Self::Restart => 2..6,
             Self::GivingUp | Self::Blocked => 2..6,
+            Self::Lossy => 3..5,
             Self::FullRows => 9..11,
             Self::InTurn | Self::ThinLinks => 2..5,
             Self::Autoscaling | Self::Reconfiguration => 3..4,

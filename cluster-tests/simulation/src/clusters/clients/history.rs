@@ -9,6 +9,7 @@ use std::{
 use rondache_cluster::simulation::is_trace_enabled;
 use rondache_config::cluster::ReadFrom;
 use rondache_linearizable::{Action, Operation, check_with_deadlines};
+use rondache_peers::routing::guard::HEARTBEAT_INTERVAL_MS;
 use rondache_protocol::resp::value::Value;
 
 use super::{
@@ -17,7 +18,7 @@ use super::{
 };
 use crate::clusters::{
     node::Now,
-    world::{Faults, Guarantee, Options, Workload},
+    world::{Faults, Guarantee, Options, STEP_MS, Workload},
 };
 
 /// Clients write multiples of this. So `value / VALUE_STEP` still identifies the write after later INCRs, as long as
@@ -45,6 +46,8 @@ pub(in crate::clusters) struct SeenError {
     pub(in crate::clusters) host: usize,
     pub(in crate::clusters) called_ms: u64,
     pub(in crate::clusters) reply: String,
+    /// Whether the error refuses a write that has waited through a long absence of that host.
+    pub(in crate::clusters) is_for_late_write: bool,
 }
 
 /// A reply from a host without a quorum.
@@ -160,6 +163,15 @@ impl History {
         absences.find(|it| call.called_ms < it.end && it.end - it.start > SHORT_ABSENCE_MS_MAX).map(|it| it.start)
     }
 
+    /// Whether the call's node may count it as late. The node sees its absence only as a gap between two heartbeats.
+    fn may_count_as_late(&self, call: &Call) -> bool {
+        self.absences.iter().any(|(host, while_ms)| {
+            let end_ms = while_ms.end.next_multiple_of(STEP_MS);
+            let gap_ms = end_ms - while_ms.start + HEARTBEAT_INTERVAL_MS;
+            *host == call.host && call.called_ms <= end_ms && gap_ms > SHORT_ABSENCE_MS_MAX
+        })
+    }
+
     /// Whether the call was sent during a long absence of its node. Its writes must then have no effect.
     fn was_sent_to_absent_node(&self, call: &Call) -> bool {
         self.long_absence_start_ms(call).is_some_and(|start_ms| start_ms < call.called_ms)
@@ -237,7 +249,9 @@ impl History {
                 if is_trace_enabled() {
                     eprintln!("a client of host {}, from {} ms on, was answered {reply}", call.host, call.called_ms);
                 }
-                self.errors.push(SeenError { host: call.host, called_ms: call.called_ms, reply });
+                let is_refusal = error.contains("TRYAGAIN This node was paused") || error.starts_with("EXECABORT");
+                let is_for_late_write = is_refusal && ask.is_write() && self.may_count_as_late(call);
+                self.errors.push(SeenError { host: call.host, called_ms: call.called_ms, reply, is_for_late_write });
             }
         }
     }

@@ -111,12 +111,19 @@ struct Connection {
     session: Session,
 }
 
+impl Connection {
+    /// Call it when the client sends. All its earlier requests have their replies, so no older input waits.
+    fn note_new_input(&mut self, node: &SimNode) {
+        self.session.input_since_ms = node.node.cluster.guard.away_until_ms();
+    }
+}
+
 pub(super) struct Client {
     role: Role,
     connection: Option<Connection>,
     state: State,
     /// Whether the application has turned to another node. This one still has the request.
-    has_given_up: bool,
+    pub(super) has_given_up: bool,
 }
 
 impl Client {
@@ -150,6 +157,7 @@ impl Client {
     /// If the client is idle, sends requests that stay in the socket until the node reads again.
     pub(super) fn send_unread(
         &mut self,
+        node: &SimNode,
         history: &mut History,
         now: Now,
         random: &mut fastrand::Rng,
@@ -158,6 +166,7 @@ impl Client {
         if let Some(host) = self.host().filter(|_| self.is_idle())
             && let Some(call) = history.next(self.role, random, options, host, now)
         {
+            self.connection.iter_mut().for_each(|connection| connection.note_new_input(node));
             self.state = State::Held(call);
         }
     }
@@ -195,7 +204,7 @@ impl Client {
             assert_eq!(node.run_in_session(&mut session, "CLIENT TRACKING ON").as_bytes(), Some(&b"OK"[..]));
             history.cache.clear();
         }
-        self.connection = Some(Connection { host, node_identity: node.identity, session });
+        self.connection.insert(Connection { host, node_identity: node.identity, session }).note_new_input(node);
     }
 
     /// Applies the invalidations that have arrived, unless the client awaits a reply. A real connection also holds
@@ -237,7 +246,10 @@ impl Client {
         self.state = match state {
             State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
             State::Idle { .. } => match application.next(self.role, random, options, connection.host, now) {
-                Some(call) => self.execute_call(call, &mut connection, node, application, now),
+                Some(call) => {
+                    connection.note_new_input(node);
+                    self.execute_call(call, &mut connection, node, application, now)
+                }
                 None => State::Idle { until_ms: now.ms },
             },
             // Models `wait_blocked` of a real connection: the command times out, gets its reply, or follows its slot.

@@ -5,7 +5,10 @@ mod streams;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     task::{Context, Waker},
     time::Instant,
 };
@@ -108,6 +111,8 @@ pub(super) struct SimNode {
     pub(super) membership: Membership,
     pub(super) worker: Worker,
     pub(super) blocked_workers: BlockedWorkers,
+    /// When the first worker last ran, by the boot clock.
+    worker_beat_ms: Arc<AtomicU64>,
     /// A client that has subscribed to `expired` events, if the scenario has such clients.
     subscriber: Option<Session>,
     sweep: ExpiryRounds,
@@ -190,6 +195,8 @@ impl SimNode {
             members: Vec::new(),
         });
         let node = Node::new(settings);
+        let worker_beat_ms = Arc::new(AtomicU64::new(clock::boot_ms()));
+        node.progress.register_worker(Arc::default(), worker_beat_ms.clone());
         let identity = node.cluster.identity;
         let (replication, outlets) = Replication::new(node.clone(), STREAMS_PER_PEER);
         let addr = |port| SocketAddr::new(bus_addr(host).ip(), port);
@@ -224,6 +231,7 @@ impl SimNode {
             membership: Membership::new(me, tuning, fastrand::u64(..), now.ms),
             worker: Worker::without_sockets(&node),
             blocked_workers: BlockedWorkers::None,
+            worker_beat_ms,
             subscriber: None,
             sweep: ExpiryRounds::new(&node),
             sweep_due_ms: now.ms,
@@ -345,6 +353,9 @@ impl SimNode {
     pub(super) fn beat(&mut self, now: Now) {
         if now.ms >= self.heartbeat_due_ms {
             self.heartbeat_due_ms = now.ms + HEARTBEAT_INTERVAL_MS;
+            if self.blocked_workers == BlockedWorkers::None {
+                self.worker_beat_ms.store(clock::boot_ms(), Relaxed);
+            }
             self.node.progress.record_pace(clock::boot_ms());
             if !self.node.is_withdrawn() {
                 self.node.record_freeze_guard_heartbeat();
@@ -559,6 +570,11 @@ impl SimNode {
         for_each_complete_frame(bytes, |frame| socket::handle_owner_frame(node, links, peer, frame, now.instant))
             .expect("members make sense");
         Some(out)
+    }
+
+    /// Call it when the node has handled all bytes that have arrived.
+    pub(in crate::clusters) fn note_links_drained(&mut self) {
+        self.forwards.serving.values_mut().for_each(LinkServer::note_drained);
     }
 
     pub(in crate::clusters) fn on_link_broken(&mut self, now: Now, wire: u64) {

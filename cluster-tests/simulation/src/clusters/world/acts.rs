@@ -236,9 +236,9 @@ impl World {
         self.hosts[host].node.iter_mut().for_each(|node| node.blocked_workers = workers);
     }
 
-    /// Lets a host lose packets until the faults end. At times it is then cut off, together with its clients.
-    pub(in crate::clusters) fn make_lossy(&mut self, host: usize) {
-        let lossy = LossyHost::new(host, &mut self.random);
+    /// Lets a host lose packets until the faults end in `ms`. At times it is then cut off, together with its clients.
+    pub(in crate::clusters) fn make_lossy(&mut self, host: usize, ms: u64) {
+        let lossy = LossyHost::new(host, self.now_ms + ms, &mut self.random);
         self.add_to_trace(&("lose packets", &lossy));
         self.lossy = Some(lossy);
 

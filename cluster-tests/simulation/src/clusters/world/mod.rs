@@ -44,10 +44,12 @@ use super::{
 };
 use rondache_runtime::lifecycle::snapshots::saving;
 
-const STEP_MS: u64 = 10;
+pub(super) const STEP_MS: u64 = 10;
 /// The cluster counts as settled once `unsettled_reason` has found nothing for this long. By then, gossip suspects no
 /// node any more.
 const STABLE_UNTIL_SETTLED_MS: u64 = 1_500;
+/// The time for checking a history doubles with each write that is open at once.
+const ABANDONED_CALLS_MAX: usize = 6;
 /// The Unix time at which a simulation begins.
 const BEGAN_UNIX_MS: u64 = 1_700_000_000_000;
 /// The machines' uptime when a simulation begins.
@@ -465,6 +467,7 @@ impl World {
             self.run_clients_of(host, &mut node);
         }
         if node.blocked_workers != BlockedWorkers::All {
+            node.note_links_drained();
             self.dial(host, &mut node);
             self.send_frames(host, &mut node);
         }
@@ -510,10 +513,11 @@ impl World {
                 continue;
             };
             let is_unread = !self.reads_requests(host);
-            if is_unread {
-                self.clients[at].send_unread(&mut self.history, now, &mut self.random, &self.options);
+            if is_unread && let Some(node) = &self.hosts[host].node {
+                self.clients[at].send_unread(node, &mut self.history, now, &mut self.random, &self.options);
             }
-            if self.clients[at].waited_ms(now) < timeout_ms {
+            let abandoned = self.clients.iter().filter(|client| client.has_given_up).count();
+            if self.clients[at].waited_ms(now) < timeout_ms || abandoned >= ABANDONED_CALLS_MAX {
                 continue;
             }
 
@@ -521,7 +525,9 @@ impl World {
             let Some(other) = self.random.choice(others) else { continue };
             self.switch_to_host(other);
             let node = self.hosts[other].node.as_deref().expect("an active host");
-            let successor = self.clients[at].give_up(self.random.bool(), (other, node), &mut self.history, now);
+            // Only a freeze gives a write without a reply a deadline, so other such writes would pile up.
+            let closes = !self.is_running(host) && self.random.bool();
+            let successor = self.clients[at].give_up(closes, (other, node), &mut self.history, now);
             self.clients.push(successor);
             self.reached.extend(is_unread.then_some(CoveragePoint::GivenUp));
         }

@@ -49,13 +49,16 @@ impl World {
     pub(super) fn check_step_invariants(&mut self) {
         (0..self.hosts.len()).for_each(|host| self.check_table_if_changed(host));
         // Tolerate UNKNOWN from a node that was frozen: if it lost the slot, it cannot know its writes' outcome.
+        // It also refuses the writes that have arrived before its first heartbeat.
         let was_frozen = |error: &SeenError| {
-            error.reply.contains("UNKNOWN") && error.called_ms < self.hosts[error.host].frozen_until_ms
+            let until_ms = self.hosts[error.host].frozen_until_ms;
+            let is_unknown = error.reply.contains("UNKNOWN") && error.called_ms < until_ms;
+            is_unknown || error.is_for_late_write
         };
         if let Some(error) = self.history.errors.iter().find(|error| self.is_strict && !was_frozen(error)) {
             let views: Vec<_> =
                 self.nodes().map(|(host, node)| (host, node.other_live_members(), node.view.has_quorum())).collect();
-            let SeenError { host, called_ms, reply } = error;
+            let SeenError { host, called_ms, reply, .. } = error;
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
@@ -193,7 +196,10 @@ impl World {
             self.reached.insert(CoveragePoint::TwoOwners);
             let nodes = || self.nodes().filter(|(host, _)| served[*host] >> slot & 1 == 1);
             let is_rival = |(host, node): &(usize, &SimNode)| {
-                let is_connected = node.view.has_quorum() && self.host_without_coordinator_messages != Some(*host);
+                // Rows travel by TCP. A lossy node's connections can be down for seconds while its gossip arrives.
+                let is_lossy = self.lossy.as_ref().is_some_and(|lossy| lossy.host == *host);
+                let gets_rows = !is_lossy && self.host_without_coordinator_messages != Some(*host);
+                let is_connected = node.view.has_quorum() && gets_rows;
                 is_connected && nodes().any(|(other, rival)| other != *host && node.view.is_alive(&rival.identity))
             };
             rivals.extend(nodes().filter(is_rival).map(|(_, node)| node.identity));
