@@ -74,7 +74,7 @@ fn frozen_node_refuses_all_writes_that_waited_and_nothing_else() {
     let keys = numbered_keys("key", 20);
     let [mut pipeline, mut whole, mut begun, mut reader, mut consumer, mut late_consumer, mut idle] =
         std::array::from_fn(|_| accepted_connection(&nodes[2]));
-    idle.assert_reply("SELECT 1|SET kept value|WAIT 1 0", "+OK|+OK|:1|");
+    idle.assert_reply("RPUSH orders a|SELECT 1|SET kept value|WAIT 1 0", ":1|+OK|+OK|:1|");
     begun.assert_reply("MULTI|SET key:0 old", "+OK|+QUEUED|");
     consumer.send("BLPOP jobs 0");
     nodes[2].wait_until("has the consumer", |node| node.connect_raw().query_text("CLIENT LIST").contains("cmd=blpop"));
@@ -84,6 +84,11 @@ fn frozen_node_refuses_all_writes_that_waited_and_nothing_else() {
     whole.send("MULTI|SET key:1 old|GET key:1|SET key:2 old|EXEC");
     reader.send("SELECT 1|DEL kept|GET kept");
     late_consumer.send("BLPOP mails 0");
+    nodes[2].connect_raw().send("BLPOP orders 0");
+    let mut timed_out_consumer = nodes[2].connect_raw();
+    timed_out_consumer.send("BLPOP orders 1");
+    let mut cluster_client = Wire::connect(nodes[2].redirect_addr());
+    cluster_client.send("SET key:3 old");
 
     let value = "v".repeat(1_000);
     let requests = keys.iter().cycle().take(LONG_PIPELINE_LEN).map(|key| encode_request(&["SET", key, &value]));
@@ -97,6 +102,10 @@ fn frozen_node_refuses_all_writes_that_waited_and_nothing_else() {
     assert_contains(&begun.read_line(), "-EXECABORT");
     whole.read_until("-EXECABORT");
     assert_eq!(count_existing(&nodes[0], &keys), "0", "deleted keys are back");
+
+    assert_contains(&cluster_client.read_line(), "-UNKNOWN");
+    timed_out_consumer.expect("*-1|");
+    nodes[0].connect_raw().assert_reply("LLEN orders", ":1|");
 
     reader.expect("+OK|");
     assert_contains(&reader.read_line(), "-TRYAGAIN");
@@ -118,6 +127,18 @@ fn writes_behind_a_command_that_stalls_the_node_are_refused() {
 
     wait_until_slot_tables_agree(&mut nodes);
     assert_eq!(count_existing(&nodes[0], &keys), "0");
+}
+
+#[test]
+fn write_behind_a_long_script_is_refused_although_the_node_gossips() {
+    let nodes = three_nodes(&["--busy-reply-threshold", "1000"]);
+    let script = encode_request(&["EVAL_RO", "local t = os.clock() while os.clock() < t + 3 do end", "0"]);
+
+    let mut wire = nodes[2].connect_raw();
+    wire.send_bytes(&[script, encode_request(&["SET", "key", "old"])].concat());
+    wire.expect("$-1|");
+    assert_contains(&wire.read_line(), "-TRYAGAIN");
+    wire.assert_reply("SET key new", "+OK|");
 }
 
 #[test]
