@@ -114,6 +114,10 @@ impl Link {
                 Ok(written) => written?,
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
             }
+            if !self.frames.is_empty() {
+                // Encrypting a long queue must not delay this thread's gossip and heartbeat.
+                tokio::task::yield_now().await;
+            }
         }
     }
 

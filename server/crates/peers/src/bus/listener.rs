@@ -234,6 +234,9 @@ impl BusListener {
                     if self.inbound.send(message).await.is_err() {
                         return;
                     }
+                    // A link that recovers delivers megabytes at once. If they delayed this thread's heartbeat, the node
+                    // would count as frozen just while another one is faulty.
+                    tokio::task::yield_now().await;
                 }
                 Ok(Some(None)) => {
                     tracing::warn!(peer = ?from, "dropped a control message that this program does not know")
