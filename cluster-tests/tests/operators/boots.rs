@@ -176,10 +176,22 @@ fn waiting_node_starts_with_its_keys_by_the_printed_command() {
 
     let (_, report) = run_doctor(&machines.nodes[0]);
     let command = report.lines().find_map(|line| line.trim().strip_prefix("rondache forget"));
-    assert!(report.contains("--expect-nodes"), "{report}");
+    assert!(report.contains(WAITING), "{report}");
     run_tool(&format!("forget {}", command.expect(&report)));
 
     machines.nodes[0].wait_settled(1);
+    machines.assert_all_keys_at(0);
+}
+
+#[test]
+fn restart_under_majority_waits_for_a_quorum() {
+    let flags = "--partition-policy majority --restore-wait 0";
+    let Some(mut machines) = Machines::start(2, flags) else { return };
+    machines.stop(0..2);
+
+    machines.boot_to_wait(0, &format!("{flags} --expect-nodes 1"));
+    machines.boot(1, flags);
+    wait_until_slot_tables_agree(&mut machines.nodes);
     machines.assert_all_keys_at(0);
 }
 

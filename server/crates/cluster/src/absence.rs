@@ -48,8 +48,8 @@ impl AddressSurvey {
         }
 
         // The addresses of removed machines are silent, but the seeds no longer list them. A list of seeds may always
-        // have been partial, so it counts only if the absent members are too few for a quorum of their own.
-        let are_seeds_trusted = self.is_one_name || live.len() * 2 >= view.quorum_population();
+        // have been partial, as with seeds for each site. So it counts only with a quorum, which the other side lacks.
+        let are_seeds_trusted = self.is_one_name || view.has_quorum();
         let are_delisted = are_seeds_trusted && live.iter().all(|addr| seeds.contains(addr));
         are_delisted || absent.iter().all(|member| self.has_ended(member))
     }
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn members_that_refuse_connections_or_are_delisted_may_be_forgotten() {
         assert!(may_forget(3, &[], false, &[4, 5, 6]));
-        assert!(may_forget(3, &[1, 2, 3], false, &[]));
+        assert!(may_forget(4, &[1, 2, 3, 4], false, &[]));
         assert!(may_forget(2, &[1, 2], true, &[]));
     }
 
@@ -97,6 +97,6 @@ mod tests {
         assert!(!may_forget(3, &[], false, &[4, 5]));
         assert!(!may_forget(3, &[1, 2, 3, 4, 5, 6], true, &[]));
         assert!(!may_forget(3, &[1], true, &[]));
-        assert!(!may_forget(2, &[1, 2], false, &[]));
+        assert!(!may_forget(3, &[1, 2, 3], false, &[]));
     }
 }

@@ -211,7 +211,7 @@ impl ClusterSearch {
                 let seeds = self.seeds.iter().map(Seed::to_string);
                 let names: Vec<String> = seeds.chain(own.map(|_| "its former members".to_owned())).collect();
                 let troubles = round.troubles.join("; ");
-                let way_out = if may_force { "; --new-cluster founds a cluster all the same" } else { "" };
+                let way_out = if may_force { "; --new-cluster founds an empty cluster all the same" } else { "" };
                 tracing::warn!("not in a cluster yet; still trying {} ({troubles}){way_out}", names.join(", "));
             }
             sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0)).await;

@@ -20,11 +20,15 @@ const RESOLVE_TIMEOUT_WITH_ONE_ADDR: Duration = Duration::from_secs(1);
 
 /// Finds the address to advertise. Uses the host name in `advertise`, if set. A node that listens on all interfaces
 /// uses its address on the route to a seed or to the internet, or else its only address. `None`: the node listens on a
-/// specific address, or no address was found.
+/// specific address, or no address was found. `expects_members`: the node has former members on other machines.
 ///
 /// # Errors
 /// The host name has no address.
-pub(super) fn find_advertised_ip(settings: &Settings, seeds: &[Seed]) -> io::Result<Option<IpAddr>> {
+pub(super) fn find_advertised_ip(
+    settings: &Settings,
+    seeds: &[Seed],
+    expects_members: bool,
+) -> io::Result<Option<IpAddr>> {
     let listen = settings.bus_addrs().first().copied();
     let prefers_v6 = listen.is_some_and(|addr| addr.is_ipv6());
     let host = &settings.cluster.advertise;
@@ -34,9 +38,9 @@ pub(super) fn find_advertised_ip(settings: &Settings, seeds: &[Seed]) -> io::Res
     if listen.is_none_or(|addr| !addr.ip().is_unspecified()) {
         return Ok(None);
     }
-    // A node with a secret and seeds expects a network. Wait for the network, which may come up after the node.
+    // A node with a secret and peers expects a network. Wait for the network, which may come up after the node.
     let deadline = Instant::now() + NETWORK_TIMEOUT;
-    let waits = !seeds.is_empty() && !settings.cluster.secret.is_empty();
+    let waits = (!seeds.is_empty() || expects_members) && !settings.cluster.secret.is_empty();
     for attempt in 0.. {
         let own = own_addrs(prefers_v6);
         let seeds = resolve_seeds(seeds, if own.len() > 1 { RESOLVE_TIMEOUT } else { RESOLVE_TIMEOUT_WITH_ONE_ADDR });

@@ -171,13 +171,16 @@ impl RunningNode {
     /// The settings or the node's files cannot be used, an address cannot be bound, or the system refuses a thread.
     pub fn start(mut settings: Settings) -> Result<Self, StartError> {
         let seeds = load_and_validate_settings(&mut settings)?;
-        settings.cluster.advertised_ip = advertise::find_advertised_ip(&settings, &seeds)
+        let dir_lock = files::lock_and_adopt_dir(&settings);
+        let mut saved = read_cluster_file(&settings)?;
+
+        let mut former_members = saved.iter().flat_map(|file| &file.before).flat_map(|cluster| &cluster.members);
+        let expects_members = former_members.any(|it| !it.info.is_leaving && !it.info.addrs.bus.ip().is_loopback());
+        settings.cluster.advertised_ip = advertise::find_advertised_ip(&settings, &seeds, expects_members)
             .map_err(|source| StartError::Advertise { host: settings.cluster.advertise.clone(), source })?;
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
             settings.check_peer_allowed(own).map_err(StartError::JoinWithoutSecret)?;
         }
-        let dir_lock = files::lock_and_adopt_dir(&settings);
-        let mut saved = read_cluster_file(&settings)?;
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.

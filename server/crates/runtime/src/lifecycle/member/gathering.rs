@@ -31,7 +31,7 @@ const SAME_MACHINE_WAIT: Duration = Duration::from_secs(4);
 const WAIT_PROBLEM_TTL: Duration = Duration::from_millis(200);
 
 const START_ALONE_HINT: &str = "start them, or repair the network. Only if none of them runs, go on with this node's keys: \
-    paste the 'rondache forget' that 'rondache status' prints, or start this node once with --expect-nodes 1";
+    paste the 'rondache forget' that 'rondache status' prints";
 
 impl Coordination {
     /// Takes the result of a poll of the seeds and the former members.
@@ -94,9 +94,11 @@ impl Coordination {
     fn lacks_expected_nodes(&self, absent: &[&MemberInfo]) -> bool {
         let default = if self.have_ended_on_this_machine(absent) { 1 } else { NODES_EXPECTED_DEFAULT };
         let expected = self.configured_nodes_expected().unwrap_or(default);
+        // Under `majority` a minority would load its snapshots only to outdate the others', and to serve stale reads.
+        let are_enough = self.view.live().count() >= expected && self.coordinator.may_write();
         let has_begun_to_serve = self.coordinator.table().nodes().iter().any(|node| self.view.is_alive(node));
 
-        !absent.is_empty() && self.view.live().count() < expected && !has_begun_to_serve
+        !absent.is_empty() && !are_enough && !has_begun_to_serve
     }
 
     /// How many members may bring snapshots, and how long the restart waits after the latest arrival.
@@ -137,9 +139,10 @@ impl Coordination {
             |run: NodeRun| self.restart.stopped_with().iter().any(|it| it.dir_id == run.dir_id && run <= *it);
         for member in dead.into_iter().filter(|member| NodeRun::of(member).is_some_and(took_part)) {
             tracing::warn!(
-                member = member.name,
-                "a member has not come back from the cluster's stop, and is forgotten"
-            );
+                            member = member.name,
+            address = %member.addrs.client,
+                            "a member has not come back from the cluster's stop, and is forgotten"
+                        );
             self.outputs.push(Output::Forget(member.identity.id));
         }
     }
