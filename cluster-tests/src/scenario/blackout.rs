@@ -8,8 +8,9 @@ use std::{
 
 use rondache_test_kit::process::{NodeProcess, wait_until_slot_tables_agree};
 
-/// The orders of the starts. Each is used twice: one node after the other, and all at once.
-const START_ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
+/// The orders of the starts. Nodes 1 and 2 have the same command line, so only the place of node 0 matters. Each order
+/// is used twice: one node after the other, and all at once.
+const START_ORDERS: [[usize; 3]; 3] = [[0, 1, 2], [2, 0, 1], [1, 2, 0]];
 
 /// The result of one restart.
 #[derive(Clone, Debug)]
