@@ -116,7 +116,7 @@ mod tests {
     fn advertised(settings: &Settings, seeds: &[&str]) -> IpAddr {
         let seeds: Vec<Seed> = seeds.iter().map(|seed| seed.parse().unwrap()).collect();
         let mut settings = settings.clone();
-        settings.cluster.advertised_ip = find_advertised_ip(&settings, &seeds).unwrap();
+        settings.cluster.advertised_ip = find_advertised_ip(&settings, &seeds, false).unwrap();
         let addr = settings.listen[0];
         settings.advertised_addr(addr).ip()
     }
@@ -134,7 +134,7 @@ mod tests {
     fn a_name_without_an_address_is_an_error() {
         let mut settings = settings_listening_on("127.0.0.1:7001");
         settings.cluster.advertise = "no-such-host.invalid".to_owned();
-        assert!(find_advertised_ip(&settings, &[]).is_err());
+        assert!(find_advertised_ip(&settings, &[], false).is_err());
     }
 
     #[test]
@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn node_on_one_address_advertises_it() {
         assert_eq!(
-            find_advertised_ip(&settings_listening_on("127.0.0.1:7001"), &["10.0.0.1:7002".parse().unwrap()]).unwrap(),
+            find_advertised_ip(&settings_listening_on("127.0.0.1:7001"), &["10.0.0.1:7002".parse().unwrap()], false)
+                .unwrap(),
             None
         );
     }
