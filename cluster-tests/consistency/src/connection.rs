@@ -54,8 +54,10 @@ impl Connection {
             Command::Unlock(token) => self.query(&["EVAL", UNLOCK_SCRIPT, "1", key, &token.to_string()]),
         }?;
         let text = wire::text_of(&reply);
+        let is_refusal =
+            text.contains("nothing was executed") || text.starts_with("LOADING") || text.starts_with("BUSY");
         Ok(match reply {
-            Value::Error(_) if text.contains("nothing was executed") || text.starts_with("LOADING") => Outcome::Refused,
+            Value::Error(_) if is_refusal => Outcome::Refused,
             Value::Error(_) => Outcome::Unknown,
             Value::Null => Outcome::Reply(None),
             _ if text == "OK" => Outcome::Reply(Some(1)),
