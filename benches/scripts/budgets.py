@@ -103,14 +103,23 @@ class Node(contextlib.ExitStack):
 
     def call(self, *lines):
         """Sends commands in one write, and returns the last reply. An error or a miss would spoil the counts."""
+        return wait_for("a node that is not paused", lambda: self.attempt(lines))
+
+    def attempt(self, lines):
+        """Returns None if a write was late. valgrind pauses a node for seconds when it begins to count."""
         encode = lambda words: f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
         self.socket.sendall("".join(encode(line.split()) for line in lines).encode())
+
+        was_paused = False
         for line in lines:
             reply = self.reader.readline()
+            if reply.startswith(b"-TRYAGAIN This node was paused"):
+                was_paused = True
+                continue
             assert reply[:1] in (b"+", b":", b"$") and reply != b"$-1\r\n", (line, reply)
             if reply.startswith(b"$"):
                 reply = self.reader.read(int(reply[1:]) + 2)
-        return reply.decode()
+        return None if was_paused else reply.decode()
 
     def info(self, section, field):
         return int(re.search(rf"\b{field}:(\d+)", self.call(f"INFO {section}"))[1])
