@@ -122,7 +122,8 @@ class BackgroundWork(Case):
         (node,) = self.start(1, "--maxmemory 64mb --threads 1")
         self.grow_values(node.client(), 60, lambda key, value: [("SET", key, value)])
 
-        wait_for("the gaps are closed", lambda: node.info("allocator_frag_bytes") < 6 * MIB)
+        # The node ends below its limit, and then tolerates these gaps: see `Heap::is_sparse`. They peak above 30 MiB.
+        wait_for("the gaps are closed", lambda: node.info("allocator_frag_bytes") <= 6 * MIB + node.info("used_memory") / 8)
         self.assertGreater(node.info("active_defrag_hits"), 0)
         self.assertEqual(node.info("wait_memory_limit_milliseconds"), 0)
 
