@@ -306,7 +306,7 @@ impl History {
     ) -> Result<(), String> {
         let (promise, now) = (faults.expected_guarantee(options), Duration::from_millis(now.ms));
         // The node may have forwarded a write before its absence, and a delay after that is a documented limit.
-        if faults.may_delay_remote_requests() {
+        if faults.may_delay_remote_requests() || faults.freeze_stops_all_writes(options) {
             self.deadlines.clear();
         }
 

@@ -232,7 +232,7 @@ impl World {
     pub(in crate::clusters) fn block_workers(&mut self, host: usize, workers: BlockedWorkers) {
         self.add_to_trace(&("block", host, workers));
         self.faults.mark_faulty([host], self.now_ms);
-        self.faults.has_blocked_workers = true;
+        self.faults.blocked_ms = Some(self.now_ms);
         self.hosts[host].node.iter_mut().for_each(|node| node.blocked_workers = workers);
     }
 

@@ -16,6 +16,9 @@ use super::{Options, STEP_MS};
 const REPLICATION_LAG_MS_MAX: u64 = 500;
 /// A replica that is frozen for this long may still count as in sync.
 const UNDETECTED_FREEZE_MS_MAX: u64 = 2_500;
+/// How long an owner acknowledges writes while a stream stands still: the first limit of `docs/guarantees.md`. That
+/// second begins with the stream's next write, and ends with one of the owner's ticks.
+const LAST_SECOND_MS: u64 = 1_500;
 
 /// A set of slots, with one bit for each.
 pub(super) type SlotBits = u32;
@@ -54,8 +57,8 @@ pub(in crate::clusters) struct Faults {
     pub(super) is_cut_in_halves: bool,
     /// Whether replication streams were too thin for the writes.
     pub(super) has_thin_links: bool,
-    /// Whether workers were blocked, and with them their replication streams.
-    pub(super) has_blocked_workers: bool,
+    /// When workers were blocked, and with them their replication streams.
+    pub(super) blocked_ms: Option<u64>,
     /// Whether a node has seen an owner fail that had named it as lagging. Its replicas give no values then.
     pub(super) has_lagging_survivor: bool,
     /// Whether clients could write on both sides of a cut.
@@ -78,6 +81,12 @@ impl Faults {
     /// Whether a request that one node has sent to another may have waited for long on its way.
     pub(in crate::clusters) fn may_delay_remote_requests(&self) -> bool {
         self.has_cut || self.faulty.len() > 1
+    }
+
+    /// Whether no node can acknowledge a write while one is frozen. The frozen node then gets its slots back, with the
+    /// writes that it had executed before the freeze. They show late, but replace no acknowledged write.
+    pub(in crate::clusters) fn freeze_stops_all_writes(&self, options: &Options) -> bool {
+        self.nodes == 2 && options.write_acks > 0
     }
 
     pub(super) fn record_slots_served_by(&mut self, slots: SlotBits, node: Identity, now_ms: u64) {
@@ -132,11 +141,12 @@ impl Faults {
         let mut spans = spans.filter(|(slots, _)| slots >> slot & 1 == 1).map(|(_, span)| span);
         let may_be_unsent =
             self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
+        let is_in_last_second = self.blocked_ms.is_some_and(|since_ms| *write_ms.start() <= since_ms + LAST_SECOND_MS);
         // A freeze alone does not excuse an old value: the frozen node knows that it may have missed writes.
         let is_unknown = may_be_unsent
             || self.has_cut
             || self.has_thin_links
-            || self.has_blocked_workers
+            || is_in_last_second
             || self.killed.len() > 1
             || self.may_promote_replica_missing_write(*write_ms.end());
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
