@@ -41,7 +41,7 @@ use rondache_protocol::bus::{
 };
 use rondache_store::{
     SHARDS,
-    replicate::outgoing::{Outgoing, StreamEvent, StreamLag},
+    replicate::outgoing::{DiscardCause, Outgoing, StreamEvent, StreamLag},
 };
 use rondache_system::clock;
 use tokio::sync::mpsc;
@@ -218,9 +218,11 @@ impl Replication {
         self.node.memory.set_has_replica_out_of_memory(streams.iter().any(|stream| stream.is_replica_full()));
         self.check_lag();
         for stream in streams {
-            if stream.take_overflow_flag() {
+            if let Some(cause) = stream.take_discard_cause() {
                 self.losses.lock().has_overflowed = true;
-                self.report_dropped_replicas(&stream.to);
+                if cause == DiscardCause::Overflow {
+                    self.report_dropped_replicas(&stream.to);
+                }
             }
             self.report_stream_events(&stream);
         }

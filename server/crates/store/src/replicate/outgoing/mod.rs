@@ -123,6 +123,15 @@ pub(crate) struct Appended {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Overflowed;
 
+/// Why a stream has discarded its unacknowledged records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiscardCause {
+    /// They exceeded the memory for them.
+    Overflow,
+    /// One side has ended the stream. A replica does so when its owner seems dead.
+    Reset,
+}
+
 /// How much a replica lags behind its owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamLag {
@@ -193,7 +202,8 @@ struct SendBuffer {
     /// Whether the last sent frame is unacknowledged, and the replica may delay its acknowledgement.
     is_ack_delayed: bool,
     is_closed: bool,
-    has_overflowed: bool,
+    /// Why records were last discarded, until the owner has taken note.
+    discard_cause: Option<DiscardCause>,
     spare: VecDeque<Vec<u8>>,
 }
 
@@ -231,7 +241,7 @@ impl Outgoing {
             is_hurried: false,
             is_ack_delayed: false,
             is_closed: false,
-            has_overflowed: false,
+            discard_cause: None,
             spare: VecDeque::new(),
         };
         Arc::new(Self {
@@ -265,7 +275,7 @@ impl Outgoing {
             return Err(Overflowed);
         }
         if buffer.is_over_limit() {
-            buffer.discard_on_overflow();
+            buffer.discard(DiscardCause::Overflow);
             return Err(Overflowed);
         }
         let position = buffer.append(now_ms, write);
@@ -317,7 +327,7 @@ impl Outgoing {
 
     /// Discards all unacknowledged records. Every slot that this stream replicates has to be synchronised again.
     pub fn discard_unacked(&self) {
-        self.buffer.lock().discard_on_overflow();
+        self.buffer.lock().discard(DiscardCause::Reset);
         self.wake_sender();
     }
 
@@ -333,10 +343,10 @@ impl Outgoing {
         self.buffer.lock().is_closed
     }
 
-    /// Whether the stream has overflowed since the last call.
+    /// Why the stream has discarded its records since the last call. `None`: it has not.
     #[must_use]
-    pub fn take_overflow_flag(&self) -> bool {
-        std::mem::take(&mut self.buffer.lock().has_overflowed)
+    pub fn take_discard_cause(&self) -> Option<DiscardCause> {
+        self.buffer.lock().discard_cause.take()
     }
 
     /// Sets whether the replica has no memory for further writes.
@@ -695,9 +705,11 @@ impl SendBuffer {
         }
     }
 
-    fn discard_on_overflow(&mut self) {
+    fn discard(&mut self, cause: DiscardCause) {
         self.generation += 1;
-        (self.has_overflowed, self.is_ack_delayed) = (true, false);
+        self.discard_cause = Some(cause);
+        self.is_ack_delayed = false;
+
         self.open = Vec::new();
         self.frames.clear();
         self.unacked_bytes = 0;

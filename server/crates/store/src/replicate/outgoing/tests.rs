@@ -181,6 +181,7 @@ fn replica_with_a_lower_position_than_before_is_lost() {
     stream.acknowledge(1);
     stream.resume(0);
     assert_eq!(stream.overflow_count(), 1);
+    assert_eq!(stream.take_discard_cause(), Some(DiscardCause::Reset));
 }
 
 #[test]
