@@ -28,6 +28,7 @@ use tempfile::TempDir;
 
 use crate::{
     probes::{self, FreezeProbes, UntouchedKeys},
+    redirects,
     workload::{self, KEYS_PER_WORKLOAD, KeyHistory, LEASE, Phase, RoundContext, Workload},
 };
 
@@ -168,12 +169,22 @@ impl<'a> Cluster<'a> {
                 let rng = rng.fork();
                 keys.push(scope.spawn(move || workload::run(stage, &fault.name(), workload, number, rng)));
             }
+
+            let cluster_client = matches!(fault, Fault::Join | Fault::Leave | Fault::Upgrade).then(|| {
+                let seeds = Vec::from_iter(self.nodes.iter().map(NodeProcess::redirect_addr));
+                let rng = rng.fork();
+                scope.spawn(move || redirects::find_breach(stage, &seeds, rng))
+            });
+
             let victim = rng.usize(..self.nodes.len());
             // Inject the fault in its own thread, so that the clients are stopped even if it panics.
             let event = scope.spawn(move || self.inject_and_repair_fault(stage, fault, victim, rng)).join();
             stage.enter(Phase::Over);
+
             let records = keys.into_iter().map(|key| key.join().expect("the last reads succeed")).collect();
-            Ok((event.expect("the cluster recovers")?, records))
+            let mut event = event.expect("the cluster recovers")?;
+            event.breaches.extend(cluster_client.and_then(|client| client.join().expect("the cluster client ends")));
+            Ok((event, records))
         })
     }
 

@@ -15,7 +15,8 @@ const UNLOCK_SCRIPT: &str =
 
 pub(crate) struct Connection {
     wire: wire::Wire,
-    /// The client-side cache, which holds the reply to one `GET`. An invalidation empties it.
+    /// The client-side cache, which holds the reply to one `GET`. An invalidation empties it, but only one
+    /// that names keys: Lettuce's cache ignores the others, too.
     pub(crate) cached: Option<Outcome>,
 }
 
@@ -73,6 +74,7 @@ impl Connection {
     fn reply(&mut self) -> io::Result<Value> {
         loop {
             match self.wire.receive()? {
+                Value::Push(parts) if matches!(parts.last(), Some(Value::Null)) => {}
                 Value::Push(_) => self.cached = None,
                 reply => return Ok(reply),
             }

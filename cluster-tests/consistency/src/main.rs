@@ -5,6 +5,7 @@
 //! | [`cluster`] | the modes, the faults, and the course of a round |
 //! | [`workload`], [`connection`] | the clients |
 //! | [`probes`] | untouched keys, clients that give up, and a subscriber |
+//! | [`redirects`] | a cluster client that gives up after three redirections |
 //! | [`history`] | the recorded requests, and the model for Porcupine |
 //! | [`losses`] | counts what was lost |
 //! | [`promise`] | decides whether that was allowed |
@@ -16,6 +17,7 @@ mod history;
 mod losses;
 mod probes;
 mod promise;
+mod redirects;
 mod report;
 #[cfg(test)]
 mod tests;

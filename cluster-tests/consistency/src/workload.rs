@@ -71,7 +71,7 @@ impl RoundContext {
         *self.phase.lock().expect("no panic under the lock") = phase;
     }
 
-    fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         *self.phase.lock().expect("no panic under the lock")
     }
 }
