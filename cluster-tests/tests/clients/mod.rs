@@ -18,4 +18,5 @@ mod remember;
 mod secured;
 mod sentinel;
 mod shared;
+mod topology;
 mod tracking;

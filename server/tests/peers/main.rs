@@ -8,6 +8,7 @@ mod idle;
 mod many;
 mod pipelines;
 mod pubsub;
+mod redirects;
 mod replicas;
 mod scripts;
 mod shield;

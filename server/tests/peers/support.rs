@@ -71,7 +71,7 @@ impl Cluster {
         usize::from(slot) * self.nodes.len() / usize::from(SLOTS)
     }
 
-    fn routing(&self, at: usize) -> &rondache_peers::routing::Routing {
+    pub(crate) fn routing(&self, at: usize) -> &rondache_peers::routing::Routing {
         &self.nodes[at].node().cluster.routing
     }
 

@@ -141,6 +141,10 @@ pub trait Storage {
         self.execute_orders(slot, vec![order]);
     }
 
+    /// Sets whether the slot's row is a handoff that the new owner has yet to accept. Called before the orders that
+    /// follow from the row. Only a storage that redirects clients needs to know.
+    fn set_handoff_pending(&mut self, _slot: u16, _is_pending: bool) {}
+
     /// This node's data of the slot. `None`: another thread holds its shard, or orders for the slot are still queued.
     fn local_data_state(&self, slot: u16) -> Option<HeldData>;
 

@@ -133,6 +133,7 @@ impl Coordinator {
         self.slots.is_urgent |= row.owner != before.owner;
         if row != before {
             self.table.merge(&row);
+            io.storage.set_handoff_pending(slot, row.version == 0);
         }
         Self::execute_orders(io, slot, &outputs);
         outputs.into_iter().for_each(|output| self.execute_output(io, &row, output));

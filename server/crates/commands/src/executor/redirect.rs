@@ -1,6 +1,9 @@
 //! The rules of the redirect port, which are those of Redis Cluster: all keys of a command must be in one slot, and
 //! only its owner executes the command. Other nodes reply with `MOVED` and the owner's address. `ASK` is never used.
 //!
+//! **Handoffs.** A client is never sent to a node that has not accepted the slot yet, because that node would send it
+//! back. Until then commands and transactions are forwarded, as at the main port.
+//!
 //! **The replica port.** To a cluster client, a server is either a master or a replica, and is identified by its
 //! address. A Rondache node is both, so it has one port for each role, and `CLUSTER SLOTS` lists the replica port for
 //! slots that the node replicates. After READONLY, that port serves reads of this node's own slots and replicas, and
@@ -13,7 +16,7 @@ use rondache_cluster::member::NamedAddr;
 use rondache_node::{Node, session::Session};
 use rondache_peers::routing::Route;
 use rondache_protocol::{
-    command::{CommandSpec, Flags},
+    command::{CommandSpec, ConnectionEffect, Flags},
     slot::Database,
 };
 use rondache_request::{
@@ -22,7 +25,6 @@ use rondache_request::{
     failure::ForwardFailure,
     keys::{HashedKeys, for_each_slot, subcommand_or_own_spec},
 };
-use rondache_store::keyspace::ExpiryRole;
 
 use super::execute::{Executor, PreparedCommand};
 
@@ -64,9 +66,13 @@ pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot
     moved_error_for_owner(node, session, slot).map_or(RedirectDecision::Proxied(slot), RedirectDecision::Refused)
 }
 
-/// The `MOVED` error that points to the slot's owner. `None` if no other live node is known to own the slot, or if the
+/// The `MOVED` error that points to the slot's owner. `None` if no other live node is known to serve the slot, or if the
 /// owner has no port of the client's kind (TLS or plain).
 fn moved_error_for_owner(node: &Node, session: &Session, slot: u16) -> Option<CommandError> {
+    if node.cluster.routing.is_in_transit(slot) {
+        return None;
+    }
+
     let Route::Peer(peer) = node.cluster.routing.route(slot) else { return None };
     let owner = node.cluster.routing.peer(peer).filter(|peer| !peer.is_dead)?;
     let addrs = owner.addrs.for_clients(session.client.uses_tls())?;
@@ -114,6 +120,13 @@ fn require_same_slot(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>
     if slots.all(|slot| slot == first) { Ok(Some(first)) } else { Err(CommandError::coded(CROSS_SLOT)) }
 }
 
+/// The slot by which a command is forwarded. `None` for a subscription to shard channels: it belongs to the client's
+/// connection, and works at any node, because all nodes get the messages.
+#[cold]
+fn forwarding_slot(spec: &CommandSpec, slot: u16) -> Option<u16> {
+    (spec.connection != ConnectionEffect::Subscribes).then_some(slot)
+}
+
 impl Executor<'_, '_> {
     /// Applies Redis Cluster's rules to a command whose shards are locked. `None`: it runs here. `Some`: forward it to
     /// the owner of this slot, or wait for one. Fails with `MOVED` or `CROSSSLOT`.
@@ -129,25 +142,25 @@ impl Executor<'_, '_> {
         match decide_redirect(self.node, session, subcommand_or_own_spec(spec, &planned.args).flags, slot) {
             // Defer the command, so that it does not overtake an earlier request of the batch that waits for this slot.
             RedirectDecision::Here | RedirectDecision::OnReplica if self.scratch.refused.contains(slot) => {
-                Ok(Some(slot))
+                Ok(forwarding_slot(spec, slot))
             }
             RedirectDecision::Here => Ok(None),
             RedirectDecision::OnReplica => {
                 self.read_as_replica();
                 Ok(None)
             }
-            RedirectDecision::Proxied(slot) => Ok(Some(slot)),
+            RedirectDecision::Proxied(slot) => Ok(forwarding_slot(spec, slot)),
             RedirectDecision::Refused(error) => Err(error),
         }
     }
 
-    /// Checks Redis Cluster's rules for a transaction's commands: all keys must be in one slot, which must be on this
-    /// node. Returns whether this node executes them as owner or as replica.
+    /// Applies Redis Cluster's rules to a transaction's commands, whose keys must all be in one slot. A refusal is
+    /// returned as the error.
     pub(super) fn check_transaction_redirect<'a>(
         &self,
         session: &Session,
         commands: impl Iterator<Item = (Database, &'static CommandSpec, Args<'a>)>,
-    ) -> Result<ExpiryRole, CommandError> {
+    ) -> Result<RedirectDecision, CommandError> {
         let (mut only, mut writes) = (None, false);
         for (db, spec, args) in commands {
             let Some(slot) = single_slot_of_keys(db, spec, &args, &HashedKeys::default())? else { continue };
@@ -156,25 +169,21 @@ impl Executor<'_, '_> {
             }
             writes |= !subcommand_or_own_spec(spec, &args).flags.contains(Flags::READONLY);
         }
-        let Some(slot) = only else { return Ok(ExpiryRole::Owner) };
+        let Some(slot) = only else { return Ok(RedirectDecision::Here) };
         let flags = if writes { Flags::WRITE } else { Flags::READONLY };
         match decide_redirect(self.node, session, flags, slot) {
-            RedirectDecision::Here => Ok(ExpiryRole::Owner),
-            RedirectDecision::OnReplica => Ok(ExpiryRole::Replica),
-            RedirectDecision::Proxied(slot) => {
-                Err(moved_error_for_owner(self.node, session, slot).unwrap_or_else(|| no_owner_error(self.node, slot)))
-            }
             RedirectDecision::Refused(error) => Err(error),
+            _ if self.node.cluster.routing.route(slot) == Route::Down => Err(ForwardFailure::Down.into()),
+            // The transaction must not overtake an earlier request of the batch that waits for this slot.
+            _ if self.scratch.refused.contains(slot) => Ok(RedirectDecision::Proxied(slot)),
+            decision => Ok(decision),
         }
     }
 }
 
-/// The error for a transaction that would have to wait for its slot's owner. Nothing was executed.
-fn no_owner_error(node: &Node, slot: u16) -> CommandError {
-    match node.cluster.routing.route(slot) {
-        Route::Down => ForwardFailure::Down.into(),
-        _ => CommandError::Other(format!("TRYAGAIN slot {slot} is between owners; nothing was executed").into()),
-    }
+/// The error for a transaction that can neither run here nor be forwarded. Nothing was executed.
+pub(super) fn unforwardable_transaction_error(node: &Node, session: &Session, slot: u16) -> CommandError {
+    moved_error_for_owner(node, session, slot).unwrap_or_else(|| ForwardFailure::BetweenOwners.into())
 }
 
 #[cfg(test)]
@@ -270,7 +279,8 @@ mod tests {
         harness.run("READONLY");
         assert!(harness.run("GET foo").starts_with("-TRYAGAIN "), "without other nodes to forward it to");
         harness.run("MULTI");
-        assert!(harness.run("GET foo").starts_with("-MOVED 12182 "), "transactions are never forwarded");
+        assert_eq!(harness.run("GET foo"), "+QUEUED|");
+        assert!(harness.run("SET foo 1").starts_with("-MOVED 12182 "));
     }
 
     #[test]
@@ -309,16 +319,15 @@ mod tests {
     }
 
     #[test]
-    fn transaction_on_a_slot_between_owners_gets_tryagain() {
+    fn transaction_on_a_slot_without_owner_is_queued_only_if_a_failover_is_possible() {
         let mut harness = harness_with_peer_owning("bar", false);
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Down, false);
-        for (refuses, code) in [(false, "-TRYAGAIN "), (true, "-CLUSTERDOWN Hash slot not served")] {
-            harness.node().cluster.routing.set_refuses_writes(refuses);
-            harness.run("MULTI");
-            let refusal = harness.run("SET foo 1");
-            assert!(refusal.starts_with(code), "{refusal}");
-            assert!(harness.run("EXEC").starts_with("-EXECABORT "));
-        }
+        harness.run("MULTI");
+        assert_eq!(harness.run("SET foo 1"), "+QUEUED|");
+
+        harness.node().cluster.routing.set_refuses_writes(true);
+        assert!(harness.run("SET foo 1").starts_with("-CLUSTERDOWN Hash slot not served"));
+        assert!(harness.run("EXEC").starts_with("-EXECABORT "));
     }
 
     #[test]

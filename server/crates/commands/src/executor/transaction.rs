@@ -16,11 +16,12 @@ use rondache_request::{
     keys::{Slots, append_shards_of_keys, selected_db, slots_of, uses_all_slots},
     table::LastCommand,
 };
-use rondache_store::keyspace::{Busy, ExpiryRole, ShardsToLock};
+use rondache_store::keyspace::{Busy, ShardsToLock};
 
 use super::{
     execute::{Executor, Outcome},
     place::{ExecutionTarget, must_run_on_entry_node},
+    redirect::{RedirectDecision, unforwardable_transaction_error},
 };
 use crate::handlers::{ctx::Command, generic, growth, registry};
 
@@ -153,8 +154,10 @@ impl Executor<'_, '_> {
         }
         if session.is_redirected(&self.node.store) {
             let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
-            if self.check_transaction_redirect(session, queued)? == ExpiryRole::Replica {
-                self.read_as_replica();
+            match self.check_transaction_redirect(session, queued)? {
+                RedirectDecision::OnReplica => self.read_as_replica(),
+                RedirectDecision::Proxied(slot) => return self.forward_as_one_unit(session, &commands, slot),
+                _ => {}
             }
         }
         // Abort if a watched key has changed or expired. Also abort if the WATCH was set at the slot's former owner,
@@ -179,6 +182,27 @@ impl Executor<'_, '_> {
             return Ok(Outcome::Pending);
         }
         self.run_transaction_commands(session, &commands, out)
+    }
+
+    /// Forwards a cluster client's transaction. It is refused if a part of it needs this node: such clients rely on
+    /// atomicity, so it must not be split.
+    fn forward_as_one_unit(
+        &self,
+        session: &Session,
+        commands: &[QueuedCommand<'_>],
+        slot: u16,
+    ) -> Result<Outcome, CommandError> {
+        let watches_other_slots = ![Slots::None, Slots::One(slot)].contains(&session.watched_slots(&self.node.store));
+        let needs_this_node = |QueuedCommand { command, args, db, .. }: &QueuedCommand<'_>| {
+            let has_keys = slots_of(*db, command.spec, args, |_| {}) != Slots::None;
+            !has_keys && must_run_on_entry_node(command.spec)
+                || self.check_allowed_in_cluster_transaction(*db, command.spec, args).is_err()
+        };
+
+        if watches_other_slots || commands.iter().any(needs_this_node) {
+            return Err(unforwardable_transaction_error(self.node, session, slot));
+        }
+        Ok(Outcome::remote(ExecutionTarget::Unit(slot)))
     }
 
     /// Checks the writes against the share of the kept keys. Returns whether EXEC waits for their compression.

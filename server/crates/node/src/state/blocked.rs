@@ -21,7 +21,7 @@ use rondache_request::{
     args::{Args, OwnedArgs},
     encode::request_with_timeout,
     error::CommandError,
-    keys::for_each_slot,
+    keys::{first_slot_of, for_each_slot},
     timeout::TimeoutReply,
 };
 use rondache_store::{
@@ -372,6 +372,13 @@ impl BlockedHandle {
     #[must_use]
     pub fn are_keys_local(&self, node: &Node) -> bool {
         !node.cluster.routing.is_clustered() || self.waiting.are_keys_local(node)
+    }
+
+    /// The slot of the command's first key.
+    pub fn first_slot(&self, node: &Node) -> Option<u16> {
+        let waiting = &self.waiting;
+        let db = node.store.database(waiting.command_context.db);
+        first_slot_of(db, command::spec(waiting.command), &waiting.args.as_args(), &Default::default())
     }
 
     /// Withdraws the command without a reply, because one of its keys now belongs to another node. Returns `false` if a

@@ -71,6 +71,8 @@ const IS_REPLICA_BIT: u32 = 1 << 31;
 #[derive(Debug)]
 pub struct Routing {
     words: Box<[AtomicU32]>,
+    /// Kept apart from `words`, because it must change while another thread holds the slot's shard.
+    in_transit: Box<[AtomicBool]>,
     /// Written only by the cluster layer.
     peers: RwLock<Arc<Vec<Peer>>>,
     peers_version: AtomicU64,
@@ -89,6 +91,7 @@ impl Default for Routing {
     fn default() -> Self {
         Self {
             words: (0..SLOTS).map(|_| AtomicU32::new(ROUTE_MINE)).collect(),
+            in_transit: (0..SLOTS).map(|_| AtomicBool::new(false)).collect(),
             peers: RwLock::default(),
             peers_version: AtomicU64::new(0),
             busy: RwLock::default(),
@@ -142,6 +145,29 @@ impl Routing {
             Route::Peer(PeerIndex(index)) => ROUTE_PEER_BASE + u32::from(index),
         };
         self.words[usize::from(slot)].store(word | if is_replica { IS_REPLICA_BIT } else { 0 }, Ordering::Relaxed);
+    }
+
+    /// Whether the node that the slot's route names may not serve the slot yet, or not any more. That node could send a
+    /// redirected client back here.
+    #[must_use]
+    pub fn is_in_transit(&self, slot: u16) -> bool {
+        self.in_transit[usize::from(slot)].load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Self::is_in_transit`], and returns whether it has changed.
+    pub fn set_in_transit(&self, slot: u16, is_in_transit: bool) -> bool {
+        self.in_transit[usize::from(slot)].swap(is_in_transit, Ordering::Relaxed) != is_in_transit
+    }
+
+    /// Waits until the slot is neither parked nor in transit.
+    pub async fn wait_until_settled(&self, slot: u16) {
+        loop {
+            let seen = self.change_count();
+            if self.route(slot) != Route::Parked && !self.is_in_transit(slot) {
+                return;
+            }
+            self.wait_for_change(seen).await;
+        }
     }
 
     /// Records that this node has no complete replica of the slot any more. The caller holds the slot's shard.

@@ -1,7 +1,7 @@
 //! Carries out the coordinator's orders: changes the state of slots in the store, and their routes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -57,6 +57,8 @@ pub struct NodeStorage {
     /// The coordinator's orders that were deferred because the slot's shard was locked, oldest first. Bound: a few per
     /// slot, because a node whose shard stays locked soon counts as dead ([`rondache_node::state::progress`]).
     deferred_orders: BTreeMap<u16, Vec<Order>>,
+    /// The slots whose new owner has not accepted the handoff yet, as far as this node knows.
+    pending_handoffs: BTreeSet<u16>,
     /// The number of keys that were deleted as a precaution, because a change list had overflowed.
     pub(crate) doubtful_keys: u64,
 }
@@ -80,6 +82,7 @@ impl NodeStorage {
             healthy_since_ms: 0,
             kept_from_ms: 0,
             deferred_orders: BTreeMap::new(),
+            pending_handoffs: BTreeSet::new(),
             doubtful_keys: 0,
         }
     }
@@ -190,8 +193,10 @@ impl NodeStorage {
         });
         let Some(parked) = parked else {
             self.deferred_orders.insert(slot, orders);
-            return;
+            return self.update_in_transit(slot);
         };
+        self.update_in_transit(slot);
+
         // After parking a slot, report at once which replicas have all its effects, so that the handoff can proceed.
         parked.iter().for_each(|outgoing| replication.report_stream_events(outgoing));
         self.doubtful_keys += doubtful_keys;
@@ -204,6 +209,13 @@ impl NodeStorage {
                 cluster.awaited.remove(slot);
             }
         }
+    }
+
+    /// Keeps clients from being redirected by a route that is ahead of the new owner, or behind this node's own table.
+    /// With deferred orders this node may have announced that it owns the slot, while its route names the old owner.
+    fn update_in_transit(&mut self, slot: u16) {
+        let is_in_transit = self.pending_handoffs.contains(&slot) || self.deferred_orders.contains_key(&slot);
+        self.has_new_routes |= self.replication.node.cluster.routing.set_in_transit(slot, is_in_transit);
     }
 
     /// Changes the slot's state in the store. Returns `None` if the slot's shard stays locked.
@@ -265,6 +277,15 @@ impl Storage for NodeStorage {
             Some(deferred_orders) => deferred_orders.extend(orders),
             None => self.execute_or_defer(slot, orders),
         }
+    }
+
+    fn set_handoff_pending(&mut self, slot: u16, is_pending: bool) {
+        if is_pending {
+            self.pending_handoffs.insert(slot);
+        } else {
+            self.pending_handoffs.remove(&slot);
+        }
+        self.update_in_transit(slot);
     }
 
     fn local_data_state(&self, slot: u16) -> Option<HeldData> {

@@ -1,7 +1,7 @@
 //! Waits for a blocked command, or for the end of CLIENT PAUSE. During the wait the client gets messages, and a closed
 //! connection is noticed.
 
-use std::{future::poll_fn, io, task::Poll};
+use std::{future::poll_fn, io, task::Poll, time::Duration};
 
 use rondache_commands::executor::batch::DelayReason;
 use rondache_node::{
@@ -27,6 +27,9 @@ use crate::{
 /// While a command is blocked, at most this many bytes are read from the client. If the client sends more and then
 /// closes the connection, the node notices the close only after the wait.
 const READ_WHILE_BLOCKED_MAX: usize = 64 * 1024;
+
+/// How long a blocked command of a cluster client waits for the end of a handoff. After that it is forwarded.
+const HANDOFF_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Connection {
     pub(super) fn may_read_while_blocked(&self) -> bool {
@@ -63,6 +66,8 @@ impl Connection {
         match unblocked {
             Unblocked::Answered(answer) => self.send_unblocked_reply(answer, blocked.is_silent).await,
             Unblocked::Moved => {
+                self.wait_until_redirectable(&blocked).await;
+
                 // Put the command back into the input with its remaining timeout, so that it is sent to the new owner.
                 let waited_ms = began.elapsed().as_millis() as u64;
                 let rest_ms = blocked.timeout_ms.map(|timeout_ms| timeout_ms.saturating_sub(waited_ms));
@@ -77,6 +82,18 @@ impl Connection {
                 true
             }
             Unblocked::Lost => false,
+        }
+    }
+
+    /// Lets a cluster client's command wait for the slot's new owner, so that it gets `MOVED`. A forwarded command
+    /// would go on blocking through this node, which may be about to leave.
+    async fn wait_until_redirectable(&mut self, blocked: &BlockedHandle) {
+        if self.session.is_redirected(&self.node.store)
+            && let Some(slot) = blocked.first_slot(&self.node)
+        {
+            // Boxed, so that this rare wait does not enlarge every connection's task.
+            let settled = self.node.cluster.routing.wait_until_settled(slot);
+            _ = Box::pin(tokio::time::timeout(HANDOFF_WAIT_MAX, settled)).await;
         }
     }
 

@@ -33,6 +33,26 @@ fn routes_follow_the_orders() {
 }
 
 #[test]
+fn slot_is_in_transit_until_the_handoff_is_accepted_and_the_route_has_changed() {
+    let mut world = World::new(2, 1);
+    world.assign_slot_to_first_node(slot());
+    let follow = Order::Follow { epoch: 1, owner: Some(world.id(0)), is_replica: false };
+    let node = world.0[1].node.clone();
+    let storage = &mut world.0[1].storage;
+
+    storage.set_handoff_pending(slot(), true);
+    storage.execute_order(slot(), follow.clone());
+    assert!(node.cluster.routing.is_in_transit(slot()));
+
+    node.store.with_slot_control(slot(), |_| storage.execute_order(slot(), follow));
+    storage.set_handoff_pending(slot(), false);
+    assert!(node.cluster.routing.is_in_transit(slot()), "the order has found the shard locked");
+
+    storage.retry_deferred();
+    assert!(!node.cluster.routing.is_in_transit(slot()));
+}
+
+#[test]
 fn only_owned_keys_are_counted_and_listed() {
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot());
