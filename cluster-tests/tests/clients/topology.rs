@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use rondache_protocol::slot::SLOTS;
 use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 fn join_arguments(seed: &NodeProcess) -> [String; 1] {
@@ -40,4 +41,49 @@ fn new_owner_never_sends_a_client_back() {
     second.wait_settled(2);
     second.connect_raw().assert_reply("RONDACHE WEIGHT 0", "+OK|");
     follow_handoffs(moved, &second, &first);
+}
+
+/// The number of slots in a reply to `CLUSTER NODES`.
+fn count_slots(nodes: &str) -> u16 {
+    let ranges = nodes.lines().flat_map(|line| line.split_whitespace().skip(8));
+    let number = |text: &str| text.parse::<u16>().expect("a slot");
+    ranges.map(|range| range.split_once('-').map_or(1, |(first, last)| number(last) - number(first) + 1)).sum()
+}
+
+#[test]
+fn starting_node_gives_the_whole_map_or_none() {
+    let first = NodeProcess::start(&[]);
+    first.freeze();
+    let mut second = NodeProcess::start(&join_arguments(&first));
+    let mut wire = Wire::connect(second.redirect_addr());
+    for line in ["CLUSTER NODES", "CLUSTER SLOTS", "CLUSTER SHARDS"] {
+        let reply = wire.query_text(line);
+        assert!(reply.starts_with("LOADING "), "{line}: {reply}");
+    }
+    assert!(wire.query_text("CLUSTER INFO").contains("cluster_state:fail"));
+
+    first.thaw();
+    let mut map = String::new();
+    second.wait_until("it has a map", |_| {
+        map = wire.query_text("CLUSTER NODES");
+        !map.starts_with("LOADING ")
+    });
+    assert_eq!(count_slots(&map), SLOTS, "{map}");
+    assert!(map.contains(&first.redirect_addr().to_string()), "{map}");
+}
+
+#[test]
+fn dead_member_is_no_shard_after_the_failover() {
+    let mut first = NodeProcess::start(&[]);
+    let mut second = NodeProcess::start(&join_arguments(&first));
+    second.wait_settled(2);
+    let mut wire = Wire::connect(first.redirect_addr());
+
+    second.kill();
+    first.wait_until("it has taken all slots over", |_| {
+        let map = wire.query_text("CLUSTER NODES");
+        map.contains("master,fail ") && map.contains(" connected 0-16383")
+    });
+    let shards = wire.query_text("CLUSTER SHARDS");
+    assert!(shards.contains("online") && !shards.contains("fail"), "{shards}");
 }

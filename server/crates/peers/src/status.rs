@@ -3,27 +3,52 @@
 //! The cluster layer publishes a new snapshot after changes ([`StatusCell::publish`]). Until the first one, and on a
 //! single node, [`ClusterStatus::standalone`] is used.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
 };
 
 use hashbrown::HashMap;
 use parking_lot::RwLock;
+use rondache_protocol::slot::SLOTS;
 use rondache_status::{ClusterStatus, SlotRange};
+use rondache_system::clock;
 
 use crate::routing::{Route, Routing};
+
+/// Gaps in the slot map that stay the same for this long are slots that wait, and not rows that are on their way.
+const LASTING_GAP_AGE: Duration = Duration::from_secs(5);
 
 /// Holds the latest `ClusterStatus`, once the cluster layer has published one.
 #[derive(Debug, Default)]
 pub struct StatusCell {
     latest: RwLock<Option<Arc<ClusterStatus>>>,
+    /// How many slots have a known owner, and since when.
+    coverage: RwLock<Option<(u32, Instant)>>,
 }
 
 impl StatusCell {
     /// Replaces the snapshot.
     pub fn publish(&self, status: ClusterStatus) {
+        let mapped = mapped_slot_count(&status);
+        let mut coverage = self.coverage.write();
+        if coverage.is_none_or(|(before, _)| before != mapped) {
+            *coverage = Some((mapped, clock::instant()));
+        }
+
         *self.latest.write() = Some(Arc::new(status));
+    }
+
+    /// Whether cluster clients may get the slot map of `status`. They keep a map, and fail on its gaps. Lasting gaps
+    /// are shown all the same, so that clients can use the other slots.
+    #[must_use]
+    pub fn is_fit_for_clients(&self, status: &ClusterStatus, now: Instant) -> bool {
+        let mapped = mapped_slot_count(status);
+        let is_lasting = |(count, since): (u32, Instant)| count == mapped && now >= since + LASTING_GAP_AGE;
+        mapped == u32::from(SLOTS) || mapped > 0 && self.coverage.read().is_some_and(is_lasting)
     }
 
     /// The latest snapshot.
@@ -31,6 +56,15 @@ impl StatusCell {
     pub fn latest(&self) -> Option<Arc<ClusterStatus>> {
         self.latest.read().clone()
     }
+}
+
+/// The number of slots whose owner, dead or alive, is a known member. A node that still looks for its cluster has the
+/// status of a single node, but knows no owner.
+fn mapped_slot_count(status: &ClusterStatus) -> u32 {
+    if status.is_searching_for_cluster() {
+        return 0;
+    }
+    status.ranges.iter().filter(|range| range.owner.is_some()).map(SlotRange::len).sum()
 }
 
 /// Updates the snapshot's owners from the current routes. A slot without a current owner keeps the one in the snapshot.
@@ -152,6 +186,20 @@ mod tests {
 
     use super::*;
     use crate::routing::Peer;
+
+    #[test]
+    fn clients_get_a_map_with_gaps_only_if_they_last_and_never_an_empty_one() {
+        for (gaps, at_once, later) in [(0, true, true), (1, false, true), (3, false, false)] {
+            let mut status = three_nodes();
+            status.ranges[..gaps].iter_mut().for_each(|range| range.owner = None);
+            let cell = StatusCell::default();
+            let began = clock::instant();
+            cell.publish(status.clone());
+
+            assert_eq!(cell.is_fit_for_clients(&status, began), at_once);
+            assert_eq!(cell.is_fit_for_clients(&status, clock::instant() + LASTING_GAP_AGE), later);
+        }
+    }
 
     #[test]
     fn moved_slot_is_shown_at_once() {

@@ -28,7 +28,7 @@ fn cluster_info_fields(status: &ClusterStatus, gossip: &GossipStats) -> Vec<(&'s
         status.members.iter().filter(|member| member.state == state).map(|member| member.slots_owned).sum()
     };
     let (served, suspect, dead) = (status.slots_served(), owned_in(MemberState::Suspect), owned_in(MemberState::Dead));
-    let state = if served == u32::from(SLOTS) { "ok" } else { "fail" };
+    let state = if served == u32::from(SLOTS) && !status.is_searching_for_cluster() { "ok" } else { "fail" };
     let size = status.members.iter().filter(|member| member.slots_owned > 0).count();
     let moving = &status.rebalancing;
     vec![

@@ -70,7 +70,8 @@ fn rondache(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         // Hide the slots if database 0 keeps all its keys in one slot. A client that knows the slots computes each
         // key's slot from its name. It would then refuse multi-key commands that work here.
         "slots" if ctx.session.db == 0 && ctx.ks.database().whole_slot().is_some() => ctx.reply.null(),
-        "slots" => return slots::slots(ctx),
+        // The Rust client needs no complete map: it sends commands for the gaps to a main port.
+        "slots" => slots::write_slots(ctx, &ctx.node.cluster_status()),
         _ => help::reply(
             ctx,
             args,

@@ -1,6 +1,6 @@
 //! SLOTS, SHARDS and NODES: owners and replicas of the slots, for cluster clients.
 
-use std::{fmt::Write as _, net::SocketAddr};
+use std::{fmt::Write as _, net::SocketAddr, sync::Arc};
 
 use rondache_cluster::member::{ClientAddrs, NamedAddr, WEIGHT_ONE};
 use rondache_config::ports::ClientPorts;
@@ -15,11 +15,26 @@ use rondache_system::clock;
 use super::replicas::{self, reported_master_addr};
 use crate::handlers::ctx::Ctx;
 
-/// `CLUSTER SLOTS`: owners with their redirect ports, replicas with their replica ports. Clients identify a node by its
-/// address, and do not accept a known replica as an owner. So no address may be listed as both.
-pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+/// The status from which clients get their slot map. After the error they ask another node, or keep their old map.
+fn status_with_usable_map(ctx: &Ctx<'_, '_>) -> Result<Arc<ClusterStatus>, CommandError> {
     let status = ctx.node.cluster_status();
-    let runs = merged_ranges_with_owners(&status);
+    if !ctx.node.cluster.status.is_fit_for_clients(&status, clock::instant()) {
+        return Err(CommandError::coded("LOADING This node does not know the owners of all slots yet"));
+    }
+    Ok(status)
+}
+
+/// `CLUSTER SLOTS`
+pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
+    let status = status_with_usable_map(ctx)?;
+    write_slots(ctx, &status);
+    Ok(())
+}
+
+/// Lists owners with their redirect ports, replicas with their replica ports. Clients identify a node by its
+/// address, and do not accept a known replica as an owner. So no address may be listed as both.
+pub(super) fn write_slots(ctx: &mut Ctx<'_, '_>, status: &ClusterStatus) {
+    let runs = merged_ranges_with_owners(status);
     ctx.reply.array(runs.len());
     for (run, owner) in runs {
         let replicas: Vec<_> = run.replicas.iter().filter_map(|place| Some((*place, status.member(*place)?))).collect();
@@ -27,15 +42,14 @@ pub(super) fn slots(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         ctx.reply.integer(i64::from(run.first));
         ctx.reply.integer(i64::from(run.last));
         if let Some(member) = status.member(owner) {
-            let addr = redirect_port_addr(ctx, &status, owner, member);
+            let addr = redirect_port_addr(ctx, status, owner, member);
             write_node_entry(ctx, member, &addr, &member.id);
         }
         for (place, member) in replicas {
-            let addr = replica_port_addr(ctx, &status, place, member);
+            let addr = replica_port_addr(ctx, status, place, member);
             write_node_entry(ctx, member, &addr, &replicas::replica_port_id(member));
         }
     }
-    Ok(())
 }
 
 /// Writes one node: address, port, id, metadata.
@@ -86,21 +100,31 @@ fn merged_ranges_with_owners(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
 
 /// `CLUSTER SHARDS`: every node is the master of its own shard. Only nodes that replicate all of its slots are listed
 /// as replicas.
+///
+/// go-redis refuses commands on all masters while one of them is not online. So a member without slots is listed only
+/// if it is healthy and stays.
 pub(super) fn shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    let status = ctx.node.cluster_status();
+    let status = status_with_usable_map(ctx)?;
     let complete = replicas::full_replica_owner_pairs(&status);
-    ctx.reply.array(status.known_members().count());
-    for (place, member) in status.known_members() {
-        let runs: Vec<_> = status.ranges.iter().filter(|run| run.owner == Some(place)).collect();
+    let shards: Vec<_> = status
+        .known_members()
+        .map(|(place, member)| (place, member, ranges_owned_by(&status, place)))
+        .filter(|(_, member, runs)| {
+            !runs.is_empty() || matches!(member.state, MemberState::Joining | MemberState::Active)
+        })
+        .collect();
+
+    ctx.reply.array(shards.len());
+    for (place, member, runs) in shards {
         let of_this = complete.iter().filter(|(_, owner)| *owner == place);
         let replicas: Vec<_> = of_this.filter_map(|(place, _)| Some((*place, status.member(*place)?))).collect();
         let reply = &mut ctx.reply;
         reply.map(2);
         reply.bulk(b"slots");
         reply.array(runs.len() * 2);
-        for run in runs {
-            reply.integer(i64::from(run.first));
-            reply.integer(i64::from(run.last));
+        for (first, last) in runs {
+            reply.integer(i64::from(first));
+            reply.integer(i64::from(last));
         }
         reply.bulk(b"nodes");
         reply.array(1 + replicas.len());
@@ -115,11 +139,8 @@ pub(super) fn shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 }
 
 fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: &NamedAddr, id: &str, role: &str) {
-    let health = match member.state {
-        MemberState::Dead | MemberState::Left => "fail",
-        MemberState::Joining => "loading",
-        MemberState::Active | MemberState::Leaving | MemberState::Suspect => "online",
-    };
+    // A joining member is not `loading`: it serves each slot from the moment that it owns it.
+    let health = if member.state.is_gone() { "fail" } else { "online" };
     let reply = &mut ctx.reply;
     reply.map(7 + usize::from(addr.hostname.is_some()));
     let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
@@ -142,7 +163,7 @@ fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: &Na
 
 /// `CLUSTER NODES`
 pub(super) fn nodes(ctx: &mut Ctx<'_, '_>) -> CommandResult {
-    let status = ctx.node.cluster_status();
+    let status = status_with_usable_map(ctx)?;
     let is_replica = replicas::reported_master_addr(ctx, &status).is_some();
     let mut text = String::new();
     for (place, member) in status.known_members() {
@@ -398,6 +419,21 @@ mod tests {
         let reply = harness.run("CLUSTER SHARDS");
         assert!(reply.starts_with("*3|*4|$5|slots|*2|:0|:5461|$5|nodes|*2|*14|$2|id|$40|"), "{reply}");
         assert!(reply.contains("|:10002|$2|ip|$9|127.0.0.1|$8|endpoint|$9|127.0.0.1|$4|role|$7|replica|"), "{reply}");
+    }
+
+    #[test]
+    fn member_without_slots_is_an_online_shard_or_none() {
+        for (state, count) in [(MemberState::Joining, 3), (MemberState::Leaving, 2), (MemberState::Dead, 2)] {
+            let mut status = three_nodes();
+            status.members[2].state = state;
+            status.ranges[2].owner = Some(1);
+            let mut harness = Harness::on_redirect_port();
+            harness.node().cluster.status.publish(status);
+
+            let reply = harness.run("CLUSTER SHARDS");
+            assert!(reply.starts_with(&format!("*{count}|")), "{reply}");
+            assert_eq!(reply.matches("|health|").count(), reply.matches("|online|").count(), "{reply}");
+        }
     }
 
     #[test]
