@@ -73,6 +73,28 @@ fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
 }
 
 #[test]
+fn sentinel_port_accepts_connection_options_and_shows_no_keys() {
+    let port = ports::find_free();
+    let arguments = [format!("--sentinel-port={}", port + SENTINEL_PORT_OFFSET), "--user=shop on >word".to_owned()];
+    let node = NodeProcess::start_on(port, &arguments);
+    let mut wire = connect_to_sentinel_port(&node);
+    wire.assert_reply("CLIENT NO-EVICT ON|SENTINEL RESET my*|SENTINEL FLUSHCONFIG", "+OK|:1|+OK|");
+    assert!(wire.query_text("CLIENT LIST").contains("addr="));
+    assert!(!wire.query_text("INFO sentinel").contains("# Server"));
+
+    wire.query_text("HELLO 3 AUTH shop word");
+    for option in ["TRACKING ON OPTIN", "CACHING YES", "TRACKING OFF", "TRACKING ON BCAST", "CAPA redirect"] {
+        wire.assert_reply(&format!("CLIENT {option}"), "+OK|");
+    }
+    node.connect_raw().assert_reply("SET secret 1|FLUSHALL", "+OK|+OK|");
+    wire.assert_reply("CLIENT REPLY SKIP|ROLE|ACL WHOAMI", "$4|shop|");
+
+    for line in ["CLIENT LIST", "ACL LIST", "ACL GETUSER default"] {
+        assert!(wire.query_text(line).starts_with("NOPERM"), "{line}");
+    }
+}
+
+#[test]
 fn every_port_announces_the_advertised_name() {
     let mut nodes = start_sentinel_cluster(|_| "--advertise=localhost|--replicas=2".to_owned());
     let check = |addr, lines: &[&str]| {

@@ -24,7 +24,7 @@ use super::{
     place::changes_session,
 };
 use crate::handlers::{
-    acl::write_to_audit_log, connection, ctx::Command, resolve_subcommand, scripting, server::debug,
+    acl::write_to_audit_log, connection, ctx::Command, resolve_subcommand, scripting, sentinel, server::debug,
 };
 
 /// The flags of commands that CLIENT PAUSE … WRITE delays.
@@ -238,7 +238,9 @@ impl Executor<'_, '_> {
             // Check the arity first, or the ACL check would look for keys in missing arguments.
             return Err(CommandError::Arity(call.name()));
         }
-        if let Some(user) = session.login.user.as_ref().filter(|_| session.login.is_restricted)
+
+        let is_open = session.caller.is_on_sentinel_port() && sentinel::is_open_to_all_users(args);
+        if let Some(user) = session.login.user.as_ref().filter(|_| session.login.is_restricted && !is_open)
             && let Err(denial) = user.check(&call)
         {
             let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };

@@ -233,10 +233,7 @@ impl<'e, 's> Executor<'e, 's> {
             && !sentinel::uses_main_port_handler(args)
             && !foreign::is_http_command(args)
         {
-            return match sentinel::run(self.node, session, args, &mut self.reply_writer(session, out)) {
-                Ok(()) => Outcome::Done,
-                Err(error) => self.reject_before_handler(session, None, error, out),
-            };
+            return self.run_sentinel_command(session, args, out);
         }
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             if foreign::is_http_command(args) {
@@ -309,6 +306,17 @@ impl<'e, 's> Executor<'e, 's> {
         let answered = matches!(outcome, Outcome::Done).then_some(args);
         self.finish_command(session, spec, answered, reply_from, out);
         outcome
+    }
+
+    #[cold]
+    fn run_sentinel_command(&mut self, session: &mut Session, args: &Args<'_>, out: &mut Vec<u8>) -> Outcome {
+        let reply_from = out.len();
+        if let Err(error) = sentinel::run(self.node, session, args, &mut self.reply_writer(session, out)) {
+            return self.reject_before_handler(session, None, error, out);
+        }
+
+        self.apply_reply_mode(session, reply_from, out);
+        Outcome::Done
     }
 
     /// Checks that a command may run here and now, evicts keys to make room, and locks the command's shards. Returns

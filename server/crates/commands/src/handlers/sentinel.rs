@@ -13,16 +13,35 @@ use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
 };
+use rondache_store::util::glob;
 
 /// Whether the sentinel port runs this command with the main port's ordinary handler.
+///
+/// Commands that change users, other clients or the process are left out. Their sender means a Sentinel, and would hit
+/// a node with data.
 #[cold]
 pub(crate) fn uses_main_port_handler(args: &Args<'_>) -> bool {
-    let is_any = |at, names: &str| names.split(' ').any(|name| args.is(at, name));
-    is_any(0, "auth hello ping quit reset subscribe psubscribe unsubscribe punsubscribe")
-        || args.is(0, "client") && is_any(1, "id getname setname setinfo")
+    is_open_to_all_users(args)
+        || args.is(0, "client") && is_any(args, 1, "list no-evict")
+        || args.is(0, "acl") && is_any(args, 1, "cat dryrun genpass getuser help list users")
 }
 
-/// Runs a command that the sentinel port handles itself: SENTINEL, ROLE or INFO.
+/// Whether a command needs no permission at the sentinel port. Every user may look up the master, with whatever its
+/// library sends on a new connection.
+#[cold]
+pub(crate) fn is_open_to_all_users(args: &Args<'_>) -> bool {
+    const OWN_CONNECTION: &str = "capa getname getredir help id info no-touch reply setinfo setname trackinginfo";
+
+    is_any(args, 0, "auth command hello ping quit reset subscribe psubscribe unsubscribe punsubscribe")
+        || args.is(0, "client") && is_any(args, 1, OWN_CONNECTION)
+        || args.is(0, "acl") && args.is(1, "whoami")
+}
+
+fn is_any(args: &Args<'_>, at: usize, names: &str) -> bool {
+    names.split(' ').any(|name| args.is(at, name))
+}
+
+/// Runs a command that the sentinel port handles itself.
 #[cold]
 pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> CommandResult {
     let settings = node.settings.load();
@@ -49,7 +68,10 @@ pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut R
         reply.array(1);
         reply.bulk(name.as_bytes());
     } else if args.is(0, "info") {
-        reply.verbatim(*b"txt", sentinel.info().as_bytes());
+        reply.verbatim(*b"txt", sentinel.info(args, settings.cluster.sentinel_port).as_bytes());
+    } else if args.is(0, "client") && is_any(args, 1, "tracking caching") && args.len() > 2 {
+        // A Sentinel has no keys to track. Real tracking with BCAST would show the names of the node's keys.
+        reply.ok();
     } else {
         return Err(CommandError::err(format_args!(
             "unknown command '{}' at the sentinel port",
@@ -118,6 +140,10 @@ impl EmulatedSentinel<'_> {
                 return Err(CommandError::coded("NOQUORUM This node reaches too few members to name a master"));
             }
             ("ckquorum", 3) => reply.simple(&format!("OK {} usable Sentinels", named.map(|_| self.servers.len())?)),
+            // There is no learnt state to reset or save, and there are no scripts.
+            ("reset", 3) => reply.count(usize::from(glob::matches(args.get(2), self.name.as_bytes(), false))),
+            ("flushconfig", 2) => reply.ok(),
+            ("pending-scripts", 2) => reply.array(0),
             ("myid", 2) => reply.bulk(self.id.as_bytes()),
             ("help", 2) => {
                 reply.array(HELP.len());
@@ -162,16 +188,25 @@ impl EmulatedSentinel<'_> {
         fields.split(' ').for_each(|word| reply.bulk(word.as_bytes()));
     }
 
-    fn info(&self) -> String {
+    fn info(&self, args: &Args<'_>, port: u16) -> String {
         let (Self { name, id, .. }, len) = (self, self.servers.len());
         let line = |(_, addr): &MemberWithAddr<'_>| {
             format!("master0:name={name},status=ok,address={addr},slaves=0,sentinels={len}\r\n")
         };
-        format!(
-            "# Server\r\nredis_version:{REDIS_VERSION}\r\nserver_name:rondache\r\nredis_mode:sentinel\r\nrun_id:{id}\r\n\r\n\
-             # Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n{}",
+
+        let server = format!(
+            "# Server\r\nredis_version:{REDIS_VERSION}\r\nserver_name:rondache\r\nredis_mode:sentinel\r\n\
+             server_mode:sentinel\r\nrun_id:{id}\r\ntcp_port:{port}\r\n"
+        );
+        let sentinel = format!(
+            "# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n{}",
             len.min(1),
             self.servers.first().map(line).unwrap_or_default()
-        )
+        );
+
+        let is_asked = |names: &str| (1..args.len()).any(|at| is_any(args, at, names));
+        let wants_all = args.len() == 1 || is_asked("all default everything");
+        let sections = [("server", server), ("sentinel", sentinel)].into_iter();
+        Vec::from_iter(sections.filter(|(name, _)| wants_all || is_asked(name)).map(|(_, text)| text)).join("\r\n")
     }
 }

@@ -86,9 +86,7 @@ impl Session {
     }
 
     fn set_user(&mut self, user: &Arc<User>) {
-        // ACL rules do not apply at the sentinel port: every user may look up the master, and no command there needs
-        // protection.
-        self.login.is_restricted = !user.is_unrestricted() && !self.caller.is_on_sentinel_port();
+        self.login.is_restricted = !user.is_unrestricted();
         self.client.facts().user = Some(user.name().clone());
         self.login.user = Some(user.clone());
     }
