@@ -31,6 +31,18 @@ impl Certificates {
         certificates
     }
 
+    /// Creates an intermediate authority, which signs all further certificates. Returns its certificate in PEM format.
+    pub(crate) fn delegate_to(&mut self, name: &str) -> String {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        let key = KeyPair::generate().unwrap();
+
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        self.issuer = Issuer::new(params, key);
+        certificate.pem()
+    }
+
     /// Signs a certificate for `localhost`, and writes it with its key to `NAME.crt` and `NAME.key`.
     pub(crate) fn issue_certificate(&self, name: &str) {
         let key = KeyPair::generate().unwrap();

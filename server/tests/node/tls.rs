@@ -31,7 +31,10 @@ struct TlsNode {
 
 impl TlsNode {
     fn start(args: &[&str]) -> Self {
-        let certificates = Certificates::new();
+        Self::start_with(Certificates::new(), args)
+    }
+
+    fn start_with(certificates: Certificates, args: &[&str]) -> Self {
         let [cert, key, authority] = ["node.crt", "node.key", "ca.crt"].map(|name| certificates.path(name));
         let tls = [
             ["--tls-listen", "127.0.0.1:0"],
@@ -233,6 +236,23 @@ fn without_a_plain_port_only_tls_is_served() {
     assert_eq!(reply, "*2\r\n$4\r\nport\r\n$1\r\n0\r\n+OK\r\n");
     let status = Command::new(env!("CARGO_BIN_EXE_rondache")).args(["status", "--node", socket]).output().unwrap();
     assert!(status.status.success(), "{status:?}");
+}
+
+#[test]
+fn intermediate_certificates_are_taken_from_the_ca_file() {
+    let mut certificates = Certificates::new();
+    let root = fs::read_to_string(certificates.path("ca.crt")).unwrap();
+    let intermediates = ["upper", "lower"].map(|name| certificates.delegate_to(name)).concat();
+    certificates.issue_certificate("node");
+    let unrelated = certificates.delegate_to("unrelated");
+
+    // The client trusts only the file's first certificate.
+    fs::write(certificates.path("ca.crt"), [root, unrelated, intermediates].concat()).unwrap();
+    let secured = TlsNode::start_with(certificates, &["--tls-auth-clients", "no"]);
+
+    let mut wire = secured.connect();
+    assert_eq!(wire.query_line("PING"), "+PONG");
+    assert_eq!(wire.transport().conn.peer_certificates().unwrap().len(), 3);
 }
 
 #[test]

@@ -81,7 +81,7 @@ pub enum TlsError {
 
 /// Builds the rustls configuration from the settings, and from the certificate and key files that they name.
 pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
-    let chain = load_certificates(require_path("tls-cert-file", &settings.cert_file)?)?;
+    let chain = load_chain(settings)?;
     let key = private_key(require_path("tls-key-file", &settings.key_file)?, &settings.key_password.0)?;
     // Set the crypto provider explicitly, because the default depends on the other crates in the process.
     let provider = Arc::new(crypto_provider(settings)?);
@@ -109,6 +109,36 @@ pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig
     }
     config.ignore_client_order = settings.prefers_own_ciphers;
     Ok(config)
+}
+
+/// The certificates that the node sends. If `tls-cert-file` has only the node's own, the intermediate certificates are
+/// taken from the CA certificates, as OpenSSL does for Redis.
+fn load_chain(settings: &TlsSettings) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let mut chain = load_certificates(require_path("tls-cert-file", &settings.cert_file)?)?;
+    if chain.len() > 1 {
+        return Ok(chain);
+    }
+
+    // Unreadable CA files are an error only if they are needed to verify clients.
+    let mut candidates = load_authorities(settings).unwrap_or_default();
+    let now_s = UnixTime::now().as_secs();
+    candidates.retain(|candidate| {
+        let is_root = names_as_issuer(candidate, candidate);
+        !is_root && not_after_s(candidate).is_some_and(|expiry_s| expiry_s > now_s)
+    });
+
+    // During a rotation two CA certificates may have the issuer's name. Both are sent, and the client chooses.
+    while let Some(issuer) = candidates
+        .iter()
+        .find(|candidate| !chain.contains(candidate) && chain.iter().any(|sent| names_as_issuer(sent, candidate)))
+    {
+        chain.push(issuer.clone());
+    }
+    Ok(chain)
+}
+
+fn names_as_issuer(certificate: &[u8], issuer: &[u8]) -> bool {
+    certificate_field(certificate, Field::Issuer) == certificate_field(issuer, Field::Subject)
 }
 
 fn crypto_provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
@@ -160,7 +190,7 @@ pub fn user_names_in_certificate(certificate: &CertificateDer<'_>, field: CertUs
 
 /// The earliest expiry time in the node's certificate chain (Unix time in s). `None`: no date can be parsed.
 pub(super) fn earliest_expiry_s(settings: &TlsSettings) -> Option<u64> {
-    load_certificates(&settings.cert_file).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
+    load_chain(settings).ok()?.iter().filter_map(|certificate| not_after_s(certificate)).min()
 }
 
 /// If rustls refuses the node's certificate whatever it trusts: the cause and the remedy.
@@ -243,8 +273,8 @@ fn versions(versions: TlsVersions) -> Vec<&'static SupportedProtocolVersion> {
     supported.into_iter().filter_map(|(version, is_on)| is_on.then_some(version)).collect()
 }
 
-/// Accepts clients whose certificates one of the authorities has signed.
-fn client_cert_verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<ClientVerifier, TlsError> {
+/// The CA certificates of `tls-ca-cert-file` and `tls-ca-cert-dir`.
+fn load_authorities(settings: &TlsSettings) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let mut authorities = Vec::new();
     if !settings.ca_cert_file.is_empty() {
         authorities.append(&mut load_certificates(&settings.ca_cert_file)?);
@@ -256,6 +286,12 @@ fn client_cert_verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -
         // Skip files that are not certificates.
         authorities.append(&mut load_certificates(&path).unwrap_or_default());
     }
+    Ok(authorities)
+}
+
+/// Accepts clients whose certificates one of the authorities has signed.
+fn client_cert_verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<ClientVerifier, TlsError> {
+    let authorities = load_authorities(settings)?;
     if authorities.is_empty() {
         return Err(TlsError::NoAuthority);
     }

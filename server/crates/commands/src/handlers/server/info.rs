@@ -17,7 +17,7 @@ use tikv_jemalloc_ctl::{epoch, stats};
 use crate::handlers::{
     ctx::Ctx,
     shield::rules::named_counters,
-    topology::{replica_members, reported_master_addr},
+    topology::{main_port_addr, replica_members, reported_master_addr},
 };
 
 /// Writes one section.
@@ -396,7 +396,7 @@ fn replication_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     }
     report.field("connected_slaves", replica_members.len());
     for (index, member) in replica_members.iter().enumerate() {
-        let addr = member.named(member.addrs.client);
+        let addr = main_port_addr(ctx, member);
         let lag_s = member.lag_ms.unwrap_or(0) / 1000;
         report.line(format_args!(
             "slave{index}:ip={},port={},state=online,offset=0,lag={lag_s},type=replica",

@@ -17,7 +17,10 @@ use rondache_request::{
 };
 use rondache_status::MemberStatus;
 
-pub(super) use self::{replicas::reported_master_addr, slots::replica_members};
+pub(super) use self::{
+    replicas::reported_master_addr,
+    slots::{main_port_addr, replica_members},
+};
 use super::{
     ctx::{Ctx, HandlerList},
     help, resolve_subcommand, unknown_subcommand_error,

@@ -141,8 +141,10 @@ pub(super) fn shards(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: &NamedAddr, id: &str, role: &str) {
     // A joining member is not `loading`: it serves each slot from the moment that it owns it.
     let health = if member.state.is_gone() { "fail" } else { "online" };
+    let uses_tls = ctx.session.client.uses_tls();
+
     let reply = &mut ctx.reply;
-    reply.map(7 + usize::from(addr.hostname.is_some()));
+    reply.map(7 + usize::from(uses_tls) + usize::from(addr.hostname.is_some()));
     let text = |reply: &mut ReplyWriter<'_>, name: &str, value: &str| {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
@@ -150,6 +152,10 @@ fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: &Na
     text(reply, "id", id);
     reply.bulk(b"port");
     reply.integer(i64::from(addr.port()));
+    if uses_tls {
+        reply.bulk(b"tls-port");
+        reply.integer(i64::from(addr.port()));
+    }
     text(reply, "ip", &addr.addr.ip().to_string());
     text(reply, "endpoint", &addr.host());
     if let Some(name) = &addr.hostname {
@@ -299,9 +305,10 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     ctx.reply.integer(0);
     ctx.reply.array(replica_members.len());
     for member in replica_members {
+        let addr = main_port_addr(ctx, member);
         ctx.reply.array(3);
-        ctx.reply.bulk(member.named(member.addrs.client).host().as_bytes());
-        ctx.reply.bulk_integer(i64::from(member.addrs.client.port()));
+        ctx.reply.bulk(addr.host().as_bytes());
+        ctx.reply.bulk_integer(i64::from(addr.port()));
         ctx.reply.bulk(b"0");
     }
     Ok(())
@@ -321,6 +328,12 @@ pub(in crate::handlers) fn replica_members(status: &ClusterStatus) -> Vec<&Membe
     let members = places.into_iter().filter_map(|place| status.member(place));
     let reachable = status.ranges.iter().map(|range| range.replicas.len()).fold(status.replicas, usize::min);
     members.filter(|member| !member.state.is_gone()).take(reachable).collect()
+}
+
+/// The main port of another member: with TLS if this client uses TLS, and the member has such a port.
+pub(in crate::handlers) fn main_port_addr(ctx: &Ctx<'_, '_>, member: &MemberStatus) -> NamedAddr {
+    let addrs = member.addrs.for_clients(ctx.session.client.uses_tls());
+    member.named(addrs.map_or(member.addrs.client, |addrs| addrs.main))
 }
 
 // The addresses at which cluster clients reach members.
@@ -480,6 +493,29 @@ mod tests {
         harness.node().cluster.status.publish(status);
         let text = harness.run_flattened("CLUSTER NODES");
         assert!(text.contains(" connected 5462-10923"), "{text}");
+    }
+
+    #[test]
+    fn client_with_tls_gets_only_the_ports_with_tls_of_other_members() {
+        let mut status = ClusterStatus { replicas: 1, ..three_nodes() };
+        let at = |port| ([127, 0, 0, 1], port).into();
+        status.members[1].addrs.tls = Some(ClientAddrs { main: at(7102), redirect: at(8102), replica: at(10_102) });
+        let mut harness = Harness::on_redirect_port();
+        harness.node().cluster.status.publish(status);
+        harness.node().clients.all()[0].publish_uses_tls(true);
+
+        for (line, expected) in [
+            ("ROLE", "|7102|"),
+            ("INFO replication", ",port=7102,"),
+            ("CLUSTER SLOTS", "|:10102|"),
+            ("CLUSTER SHARDS", "|tls-port|:8102|"),
+            ("CLUSTER NODES", ":8102@"),
+        ] {
+            let reply = harness.run(line);
+            let mut words = reply.split(|letter: char| !letter.is_alphanumeric());
+            assert!(reply.contains(expected), "{line}: {reply}");
+            assert!(!words.any(|word| ["7002", "8002", "10002"].contains(&word)), "{line}: {reply}");
+        }
     }
 
     #[test]
