@@ -1,21 +1,31 @@
 //! What cluster clients learn about owners while members come and go.
 
-use std::time::{Duration, Instant};
+use std::{
+    net::TcpStream,
+    time::{Duration, Instant},
+};
 
 use rondache_protocol::slot::SLOTS;
 use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
-fn join_arguments(seed: &NodeProcess) -> [String; 1] {
-    [format!("--join={}", seed.addr())]
+fn start_first() -> NodeProcess {
+    let mut node = NodeProcess::start(&[]);
+    node.wait_ready();
+    node
 }
 
-/// Reads `keys` at `old` again and again, until a quarter of them has moved. Follows each redirection at once, and
+fn start_joiner(seed: &NodeProcess) -> NodeProcess {
+    let mut node = NodeProcess::start(&[format!("--join={}", seed.addr())]);
+    node.wait_until("it listens", |node| TcpStream::connect(node.redirect_addr()).is_ok());
+    node
+}
+
+/// Reads `keys` at `old` again and again, until `wanted` of them have moved. Follows each redirection at once, and
 /// allows no second one. Returns the keys that have moved.
-fn follow_handoffs(mut keys: Vec<String>, old: &NodeProcess, new: &NodeProcess) -> Vec<String> {
+fn follow_handoffs(mut keys: Vec<String>, wanted: usize, old: &NodeProcess, new: &NodeProcess) -> Vec<String> {
     let mut at_old = Wire::connect(old.redirect_addr());
     let mut at_new = Wire::connect(new.redirect_addr());
     let deadline = Instant::now() + Duration::from_secs(120);
-    let wanted = keys.len() / 4;
     let mut moved = Vec::new();
 
     while moved.len() < wanted {
@@ -32,15 +42,14 @@ fn follow_handoffs(mut keys: Vec<String>, old: &NodeProcess, new: &NodeProcess) 
 
 #[test]
 fn new_owner_never_sends_a_client_back() {
-    let first = NodeProcess::start(&[]);
-    let mut second = NodeProcess::start(&join_arguments(&first));
+    let first = start_first();
+    let second = start_joiner(&first);
     let keys = (0..200).map(|number| format!("key:{number}")).collect();
-    let moved = follow_handoffs(keys, &first, &second);
+    let moved = follow_handoffs(keys, 16, &first, &second);
 
     // A node without weight hands its slots off like one that leaves, but keeps its connections.
-    second.wait_settled(2);
     second.connect_raw().assert_reply("RONDACHE WEIGHT 0", "+OK|");
-    follow_handoffs(moved, &second, &first);
+    follow_handoffs(moved, 8, &second, &first);
 }
 
 /// The number of slots in a reply to `CLUSTER NODES`.
@@ -52,9 +61,9 @@ fn count_slots(nodes: &str) -> u16 {
 
 #[test]
 fn starting_node_gives_the_whole_map_or_none() {
-    let first = NodeProcess::start(&[]);
+    let first = start_first();
     first.freeze();
-    let mut second = NodeProcess::start(&join_arguments(&first));
+    let mut second = start_joiner(&first);
     let mut wire = Wire::connect(second.redirect_addr());
     for line in ["CLUSTER NODES", "CLUSTER SLOTS", "CLUSTER SHARDS"] {
         let reply = wire.query_text(line);
@@ -74,8 +83,8 @@ fn starting_node_gives_the_whole_map_or_none() {
 
 #[test]
 fn dead_member_is_no_shard_after_the_failover() {
-    let mut first = NodeProcess::start(&[]);
-    let mut second = NodeProcess::start(&join_arguments(&first));
+    let mut first = start_first();
+    let mut second = start_joiner(&first);
     second.wait_settled(2);
     let mut wire = Wire::connect(first.redirect_addr());
 

@@ -76,7 +76,9 @@ fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
 fn sentinel_port_accepts_connection_options_and_shows_no_keys() {
     let port = ports::find_free();
     let arguments = [format!("--sentinel-port={}", port + SENTINEL_PORT_OFFSET), "--user=shop on >word".to_owned()];
-    let node = NodeProcess::start_on(port, &arguments);
+    let mut node = NodeProcess::start_on(port, &arguments);
+    node.wait_ready();
+
     let mut wire = connect_to_sentinel_port(&node);
     wire.assert_reply("CLIENT NO-EVICT ON|SENTINEL RESET my*|SENTINEL FLUSHCONFIG", "+OK|:1|+OK|");
     assert!(wire.query_text("CLIENT LIST").contains("addr="));
