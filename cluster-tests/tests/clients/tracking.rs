@@ -14,6 +14,7 @@ use super::shared;
 pub(crate) struct TrackingClient {
     connection: Connection,
     invalidation_pushes: Receiver<PushInfo>,
+    accepts_null: bool,
 }
 
 impl TrackingClient {
@@ -23,15 +24,15 @@ impl TrackingClient {
         let (sender, invalidation_pushes) = channel();
         connection.set_push_sender(sender);
         cmd("CLIENT").arg("TRACKING").arg("ON").arg(options).exec(&mut connection).expect("CLIENT TRACKING");
-        Self { connection, invalidation_pushes }
+        Self { connection, invalidation_pushes, accepts_null: options.contains(&"BCAST") }
     }
 
     pub(crate) fn query<T: redis::FromRedisValue>(&mut self, words: &[&str]) -> T {
         cmd(words[0]).arg(&words[1..]).query(&mut self.connection).unwrap_or_else(|error| panic!("{words:?}: {error}"))
     }
 
-    /// Waits for an invalidation of each of `keys`. A null counts for all keys: the client gets one when its node has
-    /// just subscribed to the other nodes' invalidations.
+    /// Waits for an invalidation of each of `keys`. In broadcast mode a null counts for all keys: the client gets one
+    /// when its node has just subscribed to the other nodes' invalidations.
     pub(crate) fn wait_for_invalidations(&mut self, mut keys: Vec<String>) {
         let began = Instant::now();
         while !keys.is_empty() {
@@ -45,7 +46,8 @@ impl TrackingClient {
                             stale.iter().map(|key| redis::from_redis_value(key.clone()).expect("a key")).collect();
                         keys.retain(|key| !stale.contains(key));
                     }
-                    _ => keys.clear(),
+                    _ if self.accepts_null => keys.clear(),
+                    _ => {}
                 }
             }
         }
@@ -124,6 +126,7 @@ fn flush_through_another_node_invalidates_all_keys() {
         reader.query::<String>(&["GET", &key]);
     }
     cmd("FLUSHALL").exec(&mut cluster.nodes[1].connect()).expect("FLUSHALL");
+    reader.accepts_null = true;
     reader.wait_for_invalidations(vec!["everything".to_owned()]);
     assert_eq!(reader.query::<Option<String>>(&["GET", "f1"]), None);
 }

@@ -7,7 +7,7 @@ use std::{
 
 use rondache_cluster_tests::{netns::Network, scenario::machines};
 use rondache_test_kit::{
-    process::{ClusterProcess, NodeProcess, wait_until_slot_tables_agree},
+    process::{ClusterProcess, NodeProcess, SETTLE_TIMEOUT, wait_until_slot_tables_agree},
     programs::print_skip_reason,
     wire::Wire,
 };
@@ -230,15 +230,19 @@ fn cache_that_was_filled_during_a_partition_is_invalidated() {
     machines.partition_off_first_machines(1);
     run_on_keys(&machines.nodes[1], "MSET", 0..100, Some("new"));
     run_on_keys(&machines.nodes[0], "MGET", 0..3_000, None);
-    assert!((0..100).any(|key| caching.query_text(&format!("GET key:{key}")) == "old"));
+    let mut keys = (0..100).map(|number| format!("key:{number}"));
+    let stale = keys.find(|key| caching.query_text(&format!("GET {key}")) == "old").expect("a key of the cut-off node");
     machines.heal(1);
-    // The client reads right after the first invalidation, maybe before its node has given up the slots. If it gets old
-    // values, a second invalidation must follow.
-    let all_are_invalid = "invalidate\r\n_\r\n";
-    caching.read_until(all_are_invalid);
-    let cached = caching.query_text(&(0..100).fold("MGET".to_owned(), |line, key| format!("{line} key:{key}")));
-    if cached.contains("old") {
-        caching.read_until(all_are_invalid);
+
+    // The client reads right after each invalidation, maybe before its node has given up the slot. If it gets the stale
+    // value, another invalidation must follow.
+    let began = Instant::now();
+    loop {
+        while !format!("{:?}", caching.receive().expect("an invalidation")).contains(&format!("{stale:?}")) {}
+        if caching.query_text(&format!("GET {stale}")) != "old" {
+            break;
+        }
+        assert!(began.elapsed() < SETTLE_TIMEOUT, "{stale} stays stale");
     }
 }
 

@@ -5,6 +5,7 @@ mod basics;
 mod blocking;
 mod formed;
 mod idle;
+mod local_caches;
 mod many;
 mod pipelines;
 mod pubsub;

@@ -90,6 +90,16 @@ impl Mailbox {
         is_over
     }
 
+    /// Whether a message that could wait may be added now. Such messages leave three quarters of `limit` to replies and
+    /// other messages.
+    pub(crate) fn has_room(&self, limit: &OutputLimit) -> bool {
+        let is_far_below = |bytes_max: u64| bytes_max == 0 || self.waiting_bytes() as u64 <= bytes_max / 4;
+
+        self.queued_bytes.load(Ordering::Relaxed) < TAKE_BYTES_MAX
+            && is_far_below(limit.hard_bytes)
+            && is_far_below(limit.soft_bytes)
+    }
+
     fn exceeds_limit(&self, inner: &mut Inner, limit: &OutputLimit) -> bool {
         let waiting_bytes = self.waiting_bytes() as u64;
         if limit.hard_bytes > 0 && waiting_bytes > limit.hard_bytes {

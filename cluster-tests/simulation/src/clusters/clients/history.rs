@@ -132,15 +132,14 @@ impl History {
         Call { client: self.calls, role, asks, host, called_ms: now.ms }
     }
 
-    /// Handles the invalidations that the caching client has got.
+    /// Handles the invalidations that the caching client has got. Like Lettuce, the client ignores a null.
     pub(super) fn note_invalidations(&mut self, pushes: impl IntoIterator<Item = Value>) {
         for push in pushes {
             let Value::Push(parts) = &push else { panic!("{push:?} is no invalidation") };
-            match &parts[1] {
-                Value::Array(keys) => keys.iter().filter_map(Value::as_bytes).for_each(|key| {
-                    self.cache.remove(&*String::from_utf8_lossy(key));
-                }),
-                _ => self.cache.clear(),
+            let Value::Array(keys) = &parts[1] else { continue };
+
+            for key in keys.iter().filter_map(Value::as_bytes) {
+                self.cache.remove(&*String::from_utf8_lossy(key));
             }
         }
     }

@@ -9,7 +9,10 @@ use rondache_protocol::bus::{
 };
 use rondache_request::encode::FRAME_LEN_MAX;
 
-/// The most bytes of invalidations queued for one connection. Beyond it, one invalidation of all keys replaces them.
+/// Tells a peer that it has missed changes. Its reports begin again, and so every release invalidates all earlier reads.
+pub(super) const MISSED_CHANGES: Invalidation<'static> = Invalidation::Begun;
+
+/// The most bytes of invalidations queued for one connection. Beyond it, [`MISSED_CHANGES`] replaces them.
 const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Frames that other tasks queue for a link. The link's own task writes them to the socket.
@@ -62,23 +65,20 @@ impl DeferredFrameQueue {
         wake(queue);
     }
 
-    /// Queues an invalidation for the peer's tracking clients. If the queue is full, one invalidation of all keys
-    /// replaces the queued ones.
-    pub fn push_invalidation(&self, stale: Invalidation<'_>) {
-        let mut queue = self.0.lock();
-        let queue_len = queue.invalidations.len();
-        let (stale, is_full) = match stale {
-            Invalidation::Key(_, key) | Invalidation::ReadBy(_, key)
-                if queue_len + key.len() > INVALIDATIONS_BYTES_MAX =>
-            {
-                (Invalidation::All, true)
-            }
-            stale => (stale, stale == Invalidation::All),
+    /// Queues an invalidation for the peer's tracking clients. If the queue is full, the peer learns instead that it has
+    /// missed changes.
+    pub fn push_invalidation(&self, mut stale: Invalidation<'_>) {
+        let key_len = match stale {
+            Invalidation::Key(_, key) | Invalidation::ReadBy(_, key) => key.len(),
+            Invalidation::Begun | Invalidation::All => 0,
         };
-        if is_full {
-            // Invalidating all keys makes the queued invalidations redundant.
+
+        let mut queue = self.0.lock();
+        if queue.invalidations.len() + key_len > INVALIDATIONS_BYTES_MAX {
             queue.invalidations.clear();
+            stale = MISSED_CHANGES;
         }
+
         write_invalidation(stale, &mut queue.invalidations);
         wake(queue);
     }
@@ -116,14 +116,14 @@ mod tests {
     }
 
     #[test]
-    fn peer_that_is_too_far_behind_is_told_that_all_keys_are_stale() {
+    fn peer_that_is_too_far_behind_is_told_that_it_has_missed_changes() {
         let late = DeferredFrameQueue::default();
         let key = vec![b'k'; INVALIDATIONS_BYTES_MAX / 4];
         (0..5).for_each(|_| late.push_invalidation(Invalidation::Key(0, &key)));
         late.push_invalidation(Invalidation::Key(0, b"last"));
         let told = take_payloads(&late);
         let told: Vec<_> = told.iter().map(|payload| Invalidation::decode(payload).unwrap()).collect();
-        assert_eq!(told[0], Invalidation::All);
+        assert_eq!(told[0], MISSED_CHANGES);
         assert_eq!(told.last(), Some(&Invalidation::Key(0, b"last")));
         assert!(told.len() <= 3, "{}", told.len());
     }

@@ -56,8 +56,11 @@ pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot
         Route::Mine => return RedirectDecision::Here,
         Route::Parked | Route::Down => return RedirectDecision::Proxied(slot),
         Route::Peer(_) if !session.modes.reads_replicas || !reads => {}
-        // Serve the read from the local replica, unless it can block: only the owner wakes blocked clients.
-        Route::Peer(_) if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) => {
+        // Serve the read from the local replica, unless it can block: only the owner wakes blocked clients. A client
+        // with tracking needs the owner, too: it can get an invalidation before the replica has the new value.
+        Route::Peer(_)
+            if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) && session.pushes.tracking.is_none() =>
+        {
             return RedirectDecision::OnReplica;
         }
         Route::Peer(_) if session.caller.is_on_replica_port() => return RedirectDecision::Proxied(slot),

@@ -208,8 +208,9 @@ impl Session {
         redirect: Option<Arc<Client>>,
         prefixes: impl Iterator<Item = &'a [u8]>,
     ) {
-        let gets_local_changes_only = options.broadcast && self.caller.is_redirected();
-        let tracker = Tracker { client: self.client.clone(), redirect, options, gets_local_changes_only };
+        let gets_local_changes_only =
+            options.broadcast && self.caller.is_redirected() && !self.caller.is_on_replica_port();
+        let tracker = Tracker::new(self.client.clone(), redirect, options, gets_local_changes_only);
         self.pushes.tracking = Some(hub.tracking.enable(tracker, self.pushes.tracking.take(), prefixes));
         self.update_is_plain();
     }

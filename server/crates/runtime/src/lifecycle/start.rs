@@ -451,6 +451,7 @@ async fn run_control_tasks(node: Arc<Node>, catalog: Option<CatalogFile>) {
     }
     let mut tasks = JoinSet::new();
     tasks.spawn(net_housekeeping::run(node.clone()));
+    tasks.spawn(net_housekeeping::sweep_tracked_keys(node.clone()));
     tasks.spawn(apply_settings_on_change(node.clone()));
     tasks.spawn(periodic::watch_certificates(node.clone()));
     tasks.spawn(watch_secret_file(node.clone()));

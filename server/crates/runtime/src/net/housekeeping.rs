@@ -37,6 +37,11 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
+/// Sends the invalidations that missed changes call for, until the node shuts down.
+pub(crate) async fn sweep_tracked_keys(node: Arc<Node>) {
+    node.shutdown.run_until_cancelled(node.hub.tracking.run_sweeps()).await;
+}
+
 /// Closes clients that have been idle for longer than `timeout`, or over their soft output limit for too long.
 fn close_idle_and_slow_clients(node: &Node, now_ms: u64) {
     let settings = node.settings.load();

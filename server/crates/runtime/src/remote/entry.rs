@@ -412,23 +412,15 @@ impl RemoteRequestCollector for RemoteBatch {
         // patterns name. A transaction may contain both.
         let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE) || is_unit;
         let user = if runs_more { session.user_id() } else { 0 };
-        // Client-side caching: normally this node records which keys a client reads. In three cases the owner must
-        // report them. Only the owner knows a script's keys. A blocking command reads at an unknown time. And with
-        // NOLOOP, suppose the client pipelines `SET k` and `GET k`. This node records the GET before sending it. The
-        // SET's invalidation then removes that record, but NOLOOP hides the invalidation from the client. So the client
-        // would cache `k`, and get no invalidation for later changes.
         let carried = session.request_options();
         let is_noloop = session.pushes.tracking.as_mut().is_some_and(|state| {
             state.caching = false;
             state.tracker.options.noloop
         });
-        let is_tracked = carried.is_tracked && (runs_more || is_blocking || is_noloop);
+        let is_tracked = carried.is_tracked && ask_for_read_reports(session, flags, is_blocking);
         let names_client = is_blocking || is_watch || is_watched || is_tracked || is_noloop;
         session.remote.is_held |= names_client;
         let client = if names_client { session.client.id } else { 0 };
-        if is_tracked && runs_more {
-            executor.node.hub.tracking.expect_remote_read_reports();
-        }
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
@@ -518,6 +510,29 @@ impl RemoteRequestCollector for RemoteBatch {
         }
         is_last.then_some(BatchEnd::Flush)
     }
+}
+
+/// Returns whether the owner must report the keys that a tracked request reads, and notes that in the client's tracker.
+///
+/// Normally this node records the keys before it sends the request. In three cases that is not enough. Only the owner
+/// knows a script's keys. A blocking command reads at an unknown time. And with NOLOOP, the client's earlier writes can
+/// remove the record of a later read, without an invalidation that would make the client drop its copy.
+#[cold]
+fn ask_for_read_reports(session: &Session, flags: Flags, is_blocking: bool) -> bool {
+    let Some(state) = &session.pushes.tracking else { return false };
+
+    let has_queued = |flag| session.transaction.as_ref().is_some_and(|queued| queued.has_command_with_any_flag(flag));
+    let runs_script = flags.contains(Flags::RUNS_COMMANDS) || has_queued(Flags::RUNS_COMMANDS);
+    let is_blocking_read = is_blocking && flags.contains(Flags::READONLY);
+    let needs_reports = runs_script || is_blocking_read || state.tracker.options.noloop;
+
+    if needs_reports {
+        state.tracker.expect_read_reports();
+    }
+
+    // A transaction's write can remove the record of its later read, too. A report restores the record, as Redis would
+    // have it. If that report is lost, the client still gets the write's invalidation.
+    needs_reports || has_queued(Flags::WRITE)
 }
 
 /// Whether a read may share one reply with identical queued reads: see `links/merging.rs`.

@@ -13,11 +13,11 @@ use rondache_node::{
     },
 };
 use rondache_protocol::bus::{
-    forward::{self, Invalidation, Status, kind},
+    forward::{self, Status, kind},
     frame,
 };
 use rondache_request::encode::FRAME_LEN_MAX;
-use rondache_store::{keyspace::WrittenSlot, observer::Observer};
+use rondache_store::keyspace::WrittenSlot;
 use tokio_util::sync::CancellationToken;
 
 /// Appends a frame with the replication position of each slot that request frame `id` has written to, for a later WAIT.
@@ -51,17 +51,15 @@ pub(super) fn append_blocked_state_frames(id: u64, blocked: &BlockedHandle, out:
 }
 
 /// Waits until the replicas confirm the writes in `unacked`, and then sends the reply frame `payload`. Marks the writes
-/// that stay unconfirmed in that frame. `count` is the number of requests in the frame, and a write's `nth` is its
-/// index among them.
+/// that stay unconfirmed in that frame. A write's `nth` is its index among the frame's requests.
+///
+/// Invalidations may overtake the frame's reads. The entry node holds them back until the client has these replies.
 pub(super) async fn reply_after_replica_acks(
     node: Arc<Node>,
     mut payload: Vec<u8>,
-    count: usize,
     mut unacked: Vec<UnackedWrite>,
     late: Arc<DeferredFrameQueue>,
 ) {
-    let mut writes: Vec<usize> = unacked.iter().filter_map(|write| write.nth).collect();
-    writes.dedup();
     unacked::wait_for_replica_acks(&node, &mut unacked, unacked::replica_ack_timeout(&node)).await;
     for write in &unacked {
         let status = if write.is_lost { Status::Lost } else { Status::Unconfirmed };
@@ -71,11 +69,6 @@ pub(super) async fn reply_after_replica_acks(
         // Cannot fail: the payload's length was checked after the requests ran.
         let _ = frame::encode(frames, kind::REPLY, 0, &payload, FRAME_LEN_MAX);
     });
-    if writes.len() < count && node.hub.interest().is_tracking() {
-        // The frame also has reads. An invalidation of their keys may have overtaken this delayed reply, and a client
-        // would then cache a stale value. So invalidate everything that the entry node's clients have cached.
-        late.push_invalidation(Invalidation::All);
-    }
 }
 
 /// Waits until a blocked command has its reply, times out, or its slot moves. Then queues the reply to the frame `id`.

@@ -341,7 +341,7 @@ impl LinkServer {
             out.truncate(start);
             out.append(&mut written);
             let unacked = std::mem::take(&mut worker.runner.tools.scratch.unacked);
-            tokio::spawn(late::reply_after_replica_acks(self.node.clone(), payload, count, unacked, self.late.clone()));
+            tokio::spawn(late::reply_after_replica_acks(self.node.clone(), payload, unacked, self.late.clone()));
             return Ok(());
         }
         if frame::finish(out, begun, FRAME_LEN_MAX).is_err() {

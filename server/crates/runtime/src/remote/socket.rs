@@ -196,7 +196,7 @@ pub fn handle_owner_frame(
             match Invalidation::decode(frame.payload).map_err(io::Error::other)? {
                 Invalidation::Key(writer, key) => tracking.invalidate_remote_change(writer, key),
                 Invalidation::ReadBy(reader, key) => _ = tracking.record_read_if_local_client(reader, key),
-                Invalidation::All => tracking.invalidate_all_on_remote_change(),
+                Invalidation::All => tracking.invalidate_after_remote_flush(),
                 // The peer reports changes only from now on, so invalidate the values that clients have cached before.
                 Invalidation::Begun => tracking.invalidate_after_missed_changes(),
             }

@@ -14,10 +14,7 @@ use rondache_protocol::bus::{
     codec,
     identity::Identity,
 };
-use rondache_store::{
-    observer::Observer,
-    replicate::{Role, control::SlotControl, filling::FillStep, outgoing::Outgoing},
-};
+use rondache_store::replicate::{Role, control::SlotControl, filling::FillStep, outgoing::Outgoing};
 use rondache_system::clock;
 
 use super::Replication;
@@ -93,9 +90,8 @@ impl NodeStorage {
         if std::mem::take(&mut self.has_new_routes) {
             self.replication.node.cluster.routing.notify_routes_changed();
         }
-        let hub = &self.replication.node.hub;
-        if std::mem::take(&mut self.must_invalidate_clients) && hub.interest().is_tracking() {
-            hub.on_all_invalidated(0, None);
+        if std::mem::take(&mut self.must_invalidate_clients) {
+            self.replication.node.hub.tracking.invalidate_after_unreported_changes();
         }
     }
 

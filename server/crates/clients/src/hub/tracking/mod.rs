@@ -11,10 +11,16 @@
 //! the read, in order with its invalidations.
 //!
 //! When a connection to another node ends, or a new one starts to send invalidations, changes may have been missed.
-//! Then the clients must drop all cached keys. This also covers the death of an owner, and the writes that were lost
-//! with it. A slot that moves needs nothing special, because its new owner is followed, too.
+//! Then `sweep` sends each client the names of all its keys. This also covers the death of an owner, and the writes that
+//! were lost with it. A slot that moves needs nothing special, because its new owner is followed, too. The null, which
+//! stands for all keys, is only for a flush and for clients with unrecorded reads: some libraries ignore it.
+//!
+//! Unlike in Redis, an invalidation can closely follow a reply that is up to date: that of a sweep, or that of an earlier
+//! change at another node. Lettuce may then evict the key first, and cache the reply afterwards. So after these two
+//! kinds of invalidation, a key stays recorded for one more change.
 
 mod broadcast;
+mod sweep;
 mod table;
 mod tracker;
 
@@ -32,8 +38,16 @@ use rondache_protocol::bus::forward::Invalidation;
 use tokio::sync::Notify;
 
 pub use self::tracker::{Options, Tracker};
-use self::{broadcast::BcastPrefixes, table::Table, tracker::InvalidatedKeys};
-use super::{HubContext, late::DeferredFrameQueue};
+use self::{
+    broadcast::BcastPrefixes,
+    sweep::Sweep,
+    table::{Reader, Table},
+    tracker::InvalidatedKeys,
+};
+use super::{
+    HubContext,
+    late::{DeferredFrameQueue, MISSED_CHANGES},
+};
 
 /// The most keys that one read removes from the table while the table exceeds its limit.
 const KEYS_TRIMMED_PER_READ: usize = 16;
@@ -80,9 +94,10 @@ pub struct Tracking {
     broadcast: BcastPrefixes,
     /// Whether the table may still contain ids of clients that have left.
     has_stale_ids: AtomicBool,
-    /// Whether a client has sent a request, such as a script, for which only the owner can report the keys that were
-    /// read. Such a report can be lost, so an empty `table` then does not prove that clients have cached nothing.
-    expects_read_reports: AtomicBool,
+    /// Lock order: before the table's partitions.
+    sweep: Mutex<Sweep>,
+    /// Notified when a sweep needs further steps.
+    sweep_started: Notify,
     /// Other nodes with tracking clients.
     subscribed_nodes: SubscribedNodeLinks,
     /// Notified whenever a client enables tracking. This node must then subscribe to the other nodes' invalidations.
@@ -98,7 +113,8 @@ impl Tracking {
             table: Table::default(),
             broadcast: BcastPrefixes::default(),
             has_stale_ids: AtomicBool::new(false),
-            expects_read_reports: AtomicBool::new(false),
+            sweep: Mutex::default(),
+            sweep_started: Notify::new(),
             subscribed_nodes: SubscribedNodeLinks::default(),
             tracking_started: Notify::new(),
             live,
@@ -112,6 +128,10 @@ impl Tracking {
         before: Option<Box<TrackingState>>,
         prefixes: impl Iterator<Item = &'a [u8]>,
     ) -> Box<TrackingState> {
+        if before.as_ref().is_some_and(|state| state.tracker.relies_on_read_reports.load(Ordering::Relaxed)) {
+            tracker.expect_read_reports();
+        }
+
         let tracker = Arc::new(tracker);
         let Tracker { client, redirect, options, .. } = &*tracker;
         {
@@ -172,12 +192,6 @@ impl Tracking {
         is_local
     }
 
-    /// Records that other nodes may report which keys this node's clients have read. A broken link can lose such
-    /// reports, so an empty table no longer proves that clients have cached nothing.
-    pub fn expect_remote_read_reports(&self) {
-        self.expects_read_reports.store(true, Ordering::Relaxed);
-    }
-
     /// Sends invalidations for `key` to this node's clients and to other nodes. `origin` is the id of the client that
     /// changed the key, or 0 if no client did. The key's shard must be locked.
     pub(super) fn invalidate(&self, origin: u64, key: &[u8]) {
@@ -193,21 +207,27 @@ impl Tracking {
     fn invalidate_local_clients(&self, change: ChangeSource, key: &[u8]) {
         let (limit, origin) = (self.live.pubsub_output_limit(), change.origin);
         self.broadcast.record_change(key, change, &limit);
-        if let Some(ids) = self.table.remove(key) {
-            self.invalidate_readers(&ids, origin, key);
+
+        let readers = if change.is_local { self.table.remove(key) } else { self.table.remove_or_keep_once(key) };
+        if let Some(readers) = readers {
+            self.invalidate_readers(&readers, origin, key);
         }
     }
 
-    fn invalidate_readers(&self, ids: &[u64], origin: u64, key: &[u8]) {
+    fn invalidate_readers(&self, readers: &[Reader], origin: u64, key: &[u8]) {
         let limit = self.live.pubsub_output_limit();
-        for id in ids {
-            // Cloning releases the registry's guard before the mailbox is locked.
-            let Some(tracker) = self.trackers.get(id).map(|entry| entry.value().clone()) else { continue };
-            let is_own = tracker.options.noloop && *id == origin;
-            if !tracker.options.broadcast && !is_own {
+        for tracker in readers.iter().filter_map(|reader| self.key_tracker(reader.id)) {
+            let is_own = tracker.options.noloop && tracker.client.id == origin;
+            if !is_own {
                 tracker.send(InvalidatedKeys::Key(key), &limit);
             }
         }
+    }
+
+    /// The tracker of a client in the table, unless the client has ended tracking or changed to broadcast mode.
+    fn key_tracker(&self, id: u64) -> Option<Arc<Tracker>> {
+        // Cloning releases the registry's guard before the mailbox is locked.
+        self.trackers.get(&id).filter(|tracker| !tracker.options.broadcast).map(|entry| entry.value().clone())
     }
 
     /// Sends the collected invalidations of broadcast mode. Called at the end of a batch.
@@ -222,31 +242,39 @@ impl Tracking {
     /// after removing the keys from the store. Otherwise a client could cache a value between the call and the removal.
     pub(super) fn invalidate_all(&self) {
         self.subscribed_nodes.send(Invalidation::All);
-        self.invalidate_clients(|_| true);
-    }
-
-    /// Clears the table, and tells this node's clients to drop all cached keys, because any key of another node may
-    /// have changed. Skips clients that track only this node's changes.
-    pub fn invalidate_all_on_remote_change(&self) {
-        self.invalidate_clients(|tracker| !tracker.gets_local_changes_only);
-    }
-
-    fn invalidate_clients(&self, is_affected: impl Fn(&Tracker) -> bool) {
-        let limit = self.live.pubsub_output_limit();
         self.table.clear();
+        self.send_null(|_| true);
+    }
+
+    /// Clears the table, and tells this node's clients to drop all cached keys, because another node was flushed. Skips
+    /// clients that track only this node's changes.
+    pub fn invalidate_after_remote_flush(&self) {
+        self.table.clear();
+        self.send_null(|tracker| !tracker.gets_local_changes_only);
+    }
+
+    /// Invalidates the cached keys of this node's clients, because changes at other nodes may have been missed.
+    pub fn invalidate_after_missed_changes(&self) {
+        self.begin_sweep();
+        self.send_null(|tracker| tracker.may_have_unrecorded_reads() && !tracker.gets_local_changes_only);
+    }
+
+    /// Invalidates the cached keys of all clients, also those of other nodes, because this node's keys have changed
+    /// without a command, as in a failover.
+    pub fn invalidate_after_unreported_changes(&self) {
+        if !self.live.interest.is_tracking() {
+            return;
+        }
+
+        self.subscribed_nodes.send(MISSED_CHANGES);
+        self.begin_sweep();
+        self.send_null(Tracker::may_have_unrecorded_reads);
+    }
+
+    fn send_null(&self, is_affected: impl Fn(&Tracker) -> bool) {
+        let limit = self.live.pubsub_output_limit();
         for entry in self.trackers.iter().filter(|entry| is_affected(entry.value())) {
             entry.value().send(InvalidatedKeys::All, &limit);
-        }
-    }
-
-    /// Tells the tracking clients to drop all cached keys, because changes at other nodes may have been missed. Does
-    /// nothing if no client can have cached a key.
-    pub fn invalidate_after_missed_changes(&self) {
-        if self.expects_read_reports.swap(false, Ordering::Relaxed)
-            || self.table.key_count() > 0
-            || self.broadcast.len() > 0
-        {
-            self.invalidate_all_on_remote_change();
         }
     }
 
@@ -295,8 +323,8 @@ impl Tracking {
             if !self.table.exceeds(keys_max) {
                 return;
             }
-            let Some((key, ids)) = self.table.remove_any(fastrand::usize(..)) else { return };
-            self.invalidate_readers(&ids, 0, &key);
+            let Some((key, readers)) = self.table.remove_any(fastrand::usize(..)) else { return };
+            self.invalidate_readers(&readers, 0, &key);
         }
     }
 

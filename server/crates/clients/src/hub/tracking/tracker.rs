@@ -1,6 +1,9 @@
 //! A tracking client, and the encoding of its invalidations.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use rondache_config::settings::OutputLimit;
 use rondache_protocol::resp::writer::{ReplyWriter, RespVersion};
@@ -35,6 +38,8 @@ pub struct Tracker {
     /// Whether the client gets invalidations only for changes at this node. That applies to broadcast mode at the
     /// redirect port, where a client has a connection to each node, as in Redis Cluster.
     pub gets_local_changes_only: bool,
+    /// Whether the client has sent a request whose reads the owner has to report. Such a report can be lost.
+    pub(super) relies_on_read_reports: AtomicBool,
 }
 
 /// The keys of an invalidation.
@@ -62,6 +67,33 @@ impl InvalidatedKeys<'_> {
 }
 
 impl Tracker {
+    /// A tracking client that has read nothing yet.
+    #[must_use]
+    pub fn new(
+        client: Arc<Client>,
+        redirect: Option<Arc<Client>>,
+        options: Options,
+        gets_local_changes_only: bool,
+    ) -> Self {
+        Self { client, redirect, options, gets_local_changes_only, relies_on_read_reports: AtomicBool::new(false) }
+    }
+
+    /// Records that another node has to report some of the client's reads.
+    pub fn expect_read_reports(&self) {
+        self.relies_on_read_reports.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the client may have cached keys that are not in the table.
+    pub(super) fn may_have_unrecorded_reads(&self) -> bool {
+        self.options.broadcast || self.relies_on_read_reports.load(Ordering::Relaxed)
+    }
+
+    /// Whether an invalidation that could wait may be sent now.
+    pub(super) fn has_room(&self, limit: &OutputLimit) -> bool {
+        // The client's own mailbox gets a message for each invalidation if the redirect is broken.
+        self.redirect.iter().chain([&self.client]).all(|client| client.mailbox.has_room(limit))
+    }
+
     /// Sends an invalidation to the client, or to its REDIRECT target. If that target has closed, reports the broken
     /// redirect instead. A RESP2 connection gets invalidations only as a subscribed REDIRECT target.
     pub(super) fn send(&self, stale: InvalidatedKeys<'_>, limit: &OutputLimit) {

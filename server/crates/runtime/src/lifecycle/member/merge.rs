@@ -26,7 +26,7 @@ use rondache_peers::{
 };
 use rondache_protocol::{bus::changes::Change, slot::SLOTS};
 use rondache_status::problems::DataLossKind;
-use rondache_store::{observer::Observer, replicate::Role};
+use rondache_store::replicate::Role;
 use rondache_system::clock;
 use tokio::{
     sync::mpsc,
@@ -103,8 +103,8 @@ fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
         "keys were deleted, because a cluster that merges into this one may have replaced them",
         "expect more loads",
     );
-    if keys > 0 && node.hub.interest().is_tracking() {
-        node.hub.on_all_invalidated(0, None);
+    if keys > 0 {
+        node.hub.tracking.invalidate_after_unreported_changes();
     }
     slots
 }
