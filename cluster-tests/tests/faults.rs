@@ -14,7 +14,7 @@ use rondache_cluster_tests::{
 };
 use rondache_test_kit::{
     ports,
-    process::{NodeProcess, binary, wait_until_slot_tables_agree},
+    process::{ClusterProcess, NodeProcess, binary, wait_until_slot_tables_agree},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,6 +93,27 @@ async fn clients_see_no_error_while_two_nodes_cannot_reach_each_other() {
     // The 5 s cover BLPOP's timeout, plus the entry node's time to notice the cut and reach the owner through a third
     // node.
     assert!(report.waited.iter().all(|waited| *waited < Duration::from_secs(5)), "{report}");
+}
+
+#[test]
+fn frozen_node_delays_unsubscribe_briefly_and_its_subscribers_are_no_longer_counted() {
+    let mut cluster = ClusterProcess::start(2, &["--threads", "1"]);
+    let wait_for_count = |node: &mut NodeProcess, count: &str| {
+        node.wait_until("counts the subscribers", |node| node.connect_raw().query_line("PUBLISH news m") == count);
+    };
+    let mut subscribers = [0, 1].map(|at| cluster.nodes[at].connect_raw());
+    subscribers.iter_mut().for_each(|subscriber| subscriber.send("SUBSCRIBE news"));
+    wait_for_count(&mut cluster.nodes[1], ":2");
+    wait_for_count(&mut cluster.nodes[0], ":2");
+
+    cluster.nodes[1].freeze();
+    let began = Instant::now();
+    subscribers[0].send("UNSUBSCRIBE");
+    subscribers[0].read_until(":0|");
+    let waited = began.elapsed();
+
+    assert!((Duration::from_millis(200)..Duration::from_secs(10)).contains(&waited), "{waited:?}");
+    wait_for_count(&mut cluster.nodes[0], ":0");
 }
 
 #[test]

@@ -44,7 +44,7 @@ pub(crate) fn without_script_name(error: &str) -> String {
 }
 
 /// Sets the subscriber counts of `PUBLISH` to 0 in the reply to `EXEC`. They cannot be compared: in a transaction,
-/// `PUBLISH` runs at the keys' owner, and counts only that node's subscribers.
+/// `PUBLISH` runs at the keys' owner, which does not count the entry node's newest subscribers.
 pub(crate) fn zero_publish_counts(commands: &[String], replies: &mut [Value]) {
     if let ([multi, queued @ ..], Some(Value::Array(executed))) = (commands, replies.last_mut())
         && multi == "MULTI"

@@ -12,6 +12,7 @@
 //! REWRITTEN  id u64 · request
 //! PREFACE  turn u64 · ip u128 · port u16 · name_len u8 · name · slots
 //! TURN     id u64 · turn u64
+//! COUNTS   is_complete u8 · [ kind u8 · subscribers u32 · name_len u32 · name ]
 //! ```
 //! Numbers are little-endian. A group has a user only if its flag says so. Requests and replies are RESP, as clients send and read them: nodes copy them and never
 //! translate them. Encoding appends to the link's buffer in place; decoding borrows from the received frame, allocates
@@ -58,6 +59,10 @@ pub mod kind {
     pub const TURN: u8 = 0x1a;
     /// A client's connection has ended, and its leases with it. The payload is that of [`RELEASE`].
     pub const ENDED: u8 = 0x1b;
+    /// Asks for the next [`COUNTS`] frame, and confirms the last one. It has no payload.
+    pub const ASK_COUNTS: u8 = 0x1c;
+    /// The numbers of the sender's subscribers: all, or those that have changed since its last such frame.
+    pub const COUNTS: u8 = 0x1d;
 }
 
 /// A frame's payload is malformed.

@@ -69,15 +69,18 @@ impl BroadcastQueue {
     }
 
     /// Queues a message for the subscribers of all other nodes. If the queue is full, drops the message and counts it.
-    pub fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) {
-        if !self.has_peers() {
-            return;
-        }
+    /// Returns whether the message was queued.
+    #[inline]
+    pub fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) -> bool {
+        self.has_peers() && self.push(kind, channel, message)
+    }
+
+    fn push(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) -> bool {
         let EncodedMessages { frames, count, dropped } = &mut *self.queue.lock();
         let before = frames.len();
         if before > QUEUE_BYTES_MAX {
             *dropped += 1;
-            return;
+            return false;
         }
         let begun = frame::begin(frames, kind::PUBLISH, 0);
         Publish { kind, channel, message }.encode(frames);
@@ -89,6 +92,7 @@ impl BroadcastQueue {
         if before == 0 {
             self.filled.notify_one();
         }
+        true
     }
 
     /// Sets whether there are other nodes.

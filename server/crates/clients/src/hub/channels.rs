@@ -6,52 +6,59 @@ use std::sync::{
 };
 
 use dashmap::DashMap;
-use hashbrown::{HashMap, HashSet};
+use hashbrown::{HashMap, hash_map::Entry};
 use parking_lot::Mutex;
 use rondache_protocol::resp::writer::ReplyWriter;
-use rondache_store::{
-    types::hashing::{KeyedHashBuilder, KeyedMap},
-    util::glob,
-};
+use rondache_store::{types::hashing::KeyedMap, util::glob};
 
-use super::{HubContext, SharedMessage};
+use super::{
+    HubContext, SharedMessage,
+    counts::{Announcements, ClientShare, Ticket},
+};
 use crate::client::Client;
 
-/// Kinds of subscription.
+/// Kinds of subscription. Nodes send each other their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubscriptionKind {
     /// SUBSCRIBE
-    Channel,
+    Channel = 0,
     /// PSUBSCRIBE
-    Pattern,
+    Pattern = 1,
     /// SSUBSCRIBE
-    Shard,
+    Shard = 2,
 }
+
+impl SubscriptionKind {
+    pub(super) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+}
+
+/// Channels or patterns. Those with a ticket are announced to the other nodes.
+type Names = KeyedMap<Box<[u8]>, Option<Ticket>>;
 
 /// The subscriptions of one client.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    names: [HashSet<Box<[u8]>, KeyedHashBuilder>; 3],
+    names: [Names; 3],
+    share: ClientShare,
 }
 
 impl Subscriptions {
     /// The subscribed channels or patterns of one kind.
-    #[must_use]
-    pub fn names_of(&self, kind: SubscriptionKind) -> &HashSet<Box<[u8]>, KeyedHashBuilder> {
-        &self.names[kind as usize]
+    pub fn names_of(&self, kind: SubscriptionKind) -> impl Iterator<Item = &[u8]> {
+        self.names[kind as usize].keys().map(|name| &**name)
     }
 
     /// The number of subscriptions of one kind.
     #[inline]
     #[must_use]
     pub fn len_of(&self, kind: SubscriptionKind) -> usize {
-        self.names_of(kind).len()
+        self.names[kind as usize].len()
     }
 
     /// Whether there are no subscriptions of any kind.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.names.iter().all(HashSet::is_empty)
+        self.names.iter().all(Names::is_empty)
     }
 }
 
@@ -71,26 +78,29 @@ pub struct Channels {
     patterns_len: AtomicUsize,
     /// The number of plain channels with subscribers.
     plain_len: AtomicUsize,
+    /// `None` if no other node publishes to these channels.
+    announcements: Option<Arc<Announcements>>,
     live: Arc<HubContext>,
 }
 
 impl Channels {
-    pub(super) fn new(live: Arc<HubContext>) -> Self {
+    pub(super) fn new(live: Arc<HubContext>, announcements: Option<Arc<Announcements>>) -> Self {
         Self {
             plain: DashMap::new(),
             shard: DashMap::new(),
             patterns: Mutex::default(),
             patterns_len: AtomicUsize::new(0),
             plain_len: AtomicUsize::new(0),
+            announcements,
             live,
         }
     }
 
     /// Adds a subscription, if the client does not have it yet.
     pub fn subscribe(&self, client: &Arc<Client>, own: &mut Subscriptions, kind: SubscriptionKind, name: &[u8]) {
-        if !own.names[kind as usize].insert(name.into()) {
-            return;
-        }
+        let Entry::Vacant(entry) = own.names[kind as usize].entry(name.into()) else { return };
+        entry.insert(self.announcements.as_ref().and_then(|all| all.add(&mut own.share, kind, name)));
+
         let (id, client) = (client.id, client.clone());
         match kind {
             SubscriptionKind::Channel => {
@@ -111,21 +121,28 @@ impl Channels {
         }
     }
 
-    /// Removes a subscription. After it returns, no more messages of it reach the client's mailbox. Returns `false` if
-    /// there was none.
+    /// Removes a subscription. After it returns, no more messages of it reach the client's mailbox. Returns whether
+    /// other nodes still count it.
     pub fn unsubscribe(&self, client_id: u64, own: &mut Subscriptions, kind: SubscriptionKind, name: &[u8]) -> bool {
-        let had_it = own.names[kind as usize].remove(name);
-        if had_it {
-            self.remove(client_id, kind, name);
-        }
-        had_it
+        let Some(ticket) = own.names[kind as usize].remove(name) else { return false };
+        self.remove(client_id, kind, name);
+        self.withdraw(&mut own.share, kind, name, ticket)
     }
 
-    /// Removes all subscriptions of a client.
-    pub fn unsubscribe_all(&self, client_id: u64, own: &Subscriptions) {
-        for kind in [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard] {
-            own.names_of(kind).iter().for_each(|name| self.remove(client_id, kind, name));
+    /// Removes all subscriptions of a client. Returns whether other nodes still count any of them.
+    pub fn unsubscribe_all(&self, client_id: u64, mut own: Subscriptions) -> bool {
+        let mut is_counted = false;
+        for (kind, names) in SubscriptionKind::ALL.into_iter().zip(own.names) {
+            for (name, ticket) in names {
+                self.remove(client_id, kind, &name);
+                is_counted |= self.withdraw(&mut own.share, kind, &name, ticket);
+            }
         }
+        is_counted
+    }
+
+    fn withdraw(&self, share: &mut ClientShare, kind: SubscriptionKind, name: &[u8], ticket: Option<Ticket>) -> bool {
+        self.announcements.as_ref().zip(ticket).is_some_and(|(all, ticket)| all.withdraw(share, kind, name, ticket))
     }
 
     fn remove(&self, client_id: u64, kind: SubscriptionKind, name: &[u8]) {

@@ -17,8 +17,8 @@ const INVALIDATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Frames that other tasks queue for a link. The link's own task writes them to the socket.
 ///
-/// Bound: one reply per waiting client, one frame per waiting batch of the other node, and `INVALIDATIONS_BYTES_MAX`.
-/// No other lock is taken while this one is held; shards may be locked already.
+/// Bound: one reply per waiting client, one frame per waiting batch of the other node, one frame of subscriber counts,
+/// and `INVALIDATIONS_BYTES_MAX`. No other lock is taken while this one is held; shards may be locked already.
 #[derive(Debug, Default)]
 pub struct DeferredFrameQueue(Mutex<Queue>);
 

@@ -12,6 +12,7 @@
 
 pub mod broadcasts;
 pub mod channels;
+pub mod counts;
 pub mod late;
 pub(crate) mod monitor;
 pub mod tracking;
@@ -30,7 +31,13 @@ use rondache_protocol::{
 };
 use rondache_store::observer::{EventClass, Interest, Observer};
 
-use self::{broadcasts::BroadcastQueue, channels::Channels, monitor::Monitors, tracking::Tracking};
+use self::{
+    broadcasts::BroadcastQueue,
+    channels::Channels,
+    counts::{Announcements, PeerCounts},
+    monitor::Monitors,
+    tracking::Tracking,
+};
 use super::client::Client;
 
 /// The registries of subscribers.
@@ -46,6 +53,10 @@ pub struct PushHub {
     pub monitors: Monitors,
     /// Messages for the subscribers of other nodes.
     pub broadcasts: BroadcastQueue,
+    /// The subscribers of this node that the others count.
+    pub announcements: Arc<Announcements>,
+    /// The subscribers of other nodes.
+    pub peer_counts: PeerCounts,
     live: Arc<HubContext>,
 }
 
@@ -94,12 +105,16 @@ impl PushHub {
         let live = Arc::new(HubContext { memory: Some(memory), ..HubContext::default() });
         let adopted = live.clone();
         settings.on_change(move |settings| adopted.apply_settings(settings));
+
+        let announcements = Arc::new(Announcements::default());
         Self {
-            channels: Channels::new(live.clone()),
-            sentinel_channels: Channels::new(live.clone()),
+            channels: Channels::new(live.clone(), Some(announcements.clone())),
+            sentinel_channels: Channels::new(live.clone(), None),
             tracking: Tracking::new(live.clone()),
             monitors: Monitors::new(live.clone()),
             broadcasts: BroadcastQueue::default(),
+            announcements,
+            peer_counts: PeerCounts::default(),
             live,
         }
     }

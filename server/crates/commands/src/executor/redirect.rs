@@ -10,13 +10,16 @@
 //! forwards other reads. It must not reply with `MOVED` to a read: ioredis sends a redirected read to a replica of the
 //! same slot again, which is the same port until the client has updated its slot table. Everything else is redirected.
 //!
+//! **Shard channels.** Every node gets their messages, so a subscription outlasts a move of its slot. Their commands
+//! are never forwarded, and `MOVED` only spreads the clients over the nodes.
+//!
 //! The route is read while the slot's shard is locked, so that it stays valid until the command has run.
 
 use rondache_cluster::member::NamedAddr;
 use rondache_node::{Node, session::Session};
 use rondache_peers::routing::Route;
 use rondache_protocol::{
-    command::{CommandSpec, ConnectionEffect, Flags},
+    command::{ChannelArgs, CommandSpec, Flags, Group},
     slot::Database,
 };
 use rondache_request::{
@@ -123,11 +126,16 @@ fn require_same_slot(mut slots: impl Iterator<Item = u16>) -> Result<Option<u16>
     if slots.all(|slot| slot == first) { Ok(Some(first)) } else { Err(CommandError::coded(CROSS_SLOT)) }
 }
 
-/// The slot by which a command is forwarded. `None` for a subscription to shard channels: it belongs to the client's
-/// connection, and works at any node, because all nodes get the messages.
-#[cold]
-fn forwarding_slot(spec: &CommandSpec, slot: u16) -> Option<u16> {
-    (spec.connection != ConnectionEffect::Subscribes).then_some(slot)
+/// A subscription belongs to the client's connection, and a message reaches its subscribers from any node.
+fn may_be_forwarded(spec: &CommandSpec) -> bool {
+    spec.group != Group::PubSub
+}
+
+/// Whether a command on shard channels is exempt from `MOVED`. A subscription must end where it began, and replicas
+/// serve shard channels without READONLY, as in Redis Cluster.
+fn runs_at_any_node(session: &Session, spec: &CommandSpec) -> bool {
+    let unsubscribes = matches!(spec.channels, ChannelArgs::None);
+    spec.group == Group::PubSub && (unsubscribes || session.caller.is_on_replica_port())
 }
 
 impl Executor<'_, '_> {
@@ -145,14 +153,15 @@ impl Executor<'_, '_> {
         match decide_redirect(self.node, session, subcommand_or_own_spec(spec, &planned.args).flags, slot) {
             // Defer the command, so that it does not overtake an earlier request of the batch that waits for this slot.
             RedirectDecision::Here | RedirectDecision::OnReplica if self.scratch.refused.contains(slot) => {
-                Ok(forwarding_slot(spec, slot))
+                Ok(may_be_forwarded(spec).then_some(slot))
             }
             RedirectDecision::Here => Ok(None),
             RedirectDecision::OnReplica => {
                 self.read_as_replica();
                 Ok(None)
             }
-            RedirectDecision::Proxied(slot) => Ok(forwarding_slot(spec, slot)),
+            RedirectDecision::Proxied(slot) => Ok(may_be_forwarded(spec).then_some(slot)),
+            RedirectDecision::Refused(_) if runs_at_any_node(session, spec) => Ok(None),
             RedirectDecision::Refused(error) => Err(error),
         }
     }
@@ -167,6 +176,9 @@ impl Executor<'_, '_> {
         let (mut only, mut writes) = (None, false);
         for (db, spec, args) in commands {
             let Some(slot) = single_slot_of_keys(db, spec, &args, &HashedKeys::default())? else { continue };
+            if runs_at_any_node(session, spec) {
+                continue;
+            }
             if *only.get_or_insert(slot) != slot {
                 return Err(CommandError::coded(CROSS_SLOT));
             }
@@ -346,6 +358,13 @@ mod tests {
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Down, false);
         let refusal = harness.run("EXEC");
         assert!(refusal.starts_with("-CLUSTERDOWN Hash slot not served"), "{refusal}");
+    }
+
+    #[test]
+    fn replica_port_serves_shard_channels_without_readonly() {
+        let mut harness = harness_with_peer_owning("foo", true).on_replica_port();
+        assert_eq!(harness.run("SPUBLISH foo hello"), ":0|");
+        assert_eq!(harness.run("SSUBSCRIBE foo"), "*3|$10|ssubscribe|$3|foo|:1|");
     }
 
     #[test]

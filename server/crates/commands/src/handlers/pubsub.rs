@@ -69,13 +69,15 @@ fn remove_subscriptions(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, kind: Subscripti
     let names: Vec<Box<[u8]>> = if args.len() > 1 {
         args.from(1).map(Box::from).collect()
     } else {
-        own.names_of(kind).iter().cloned().collect()
+        own.names_of(kind).map(Box::from).collect()
     };
     if names.is_empty() {
         confirm_subscription_change(ctx, verb, None, subscription_count(&own, kind));
     }
     for name in names {
-        ctx.session.channels(&ctx.node.hub).unsubscribe(ctx.session.client.id, &mut own, kind, &name);
+        let channels = ctx.session.channels(&ctx.node.hub);
+        ctx.session.pushes.is_withdrawing |= channels.unsubscribe(ctx.session.client.id, &mut own, kind, &name);
+
         // Write the pending messages first, so that none follows the unsubscribe confirmation. With CLIENT REPLY OFF
         // that is not needed: the confirmation is queued behind them in the mailbox.
         let writes_here = !ctx.waiting.is_in_transaction_or_script() && ctx.session.modes.reply_mode == ReplyMode::On;
@@ -119,17 +121,35 @@ fn confirm_subscription_change(ctx: &mut Ctx<'_, '_>, verb: &str, name: Option<&
 
 /// `PUBLISH channel message`
 fn publish(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let sent = ctx.node.hub.channels.publish(args.get(1), args.get(2));
-    ctx.node.hub.broadcasts.publish(ChannelKind::Plain, args.get(1), args.get(2));
-    ctx.reply.count(sent);
+    let hub = &ctx.node.hub;
+    let channel = args.get(1);
+    let message = args.get(2);
+
+    let mut receivers = hub.channels.publish(channel, message);
+    let reaches_peers = hub.broadcasts.publish(ChannelKind::Plain, channel, message);
+    // A cluster client expects the count of one node, as in Redis Cluster.
+    if reaches_peers && !ctx.session.is_redirected(&ctx.node.store) {
+        receivers += hub.peer_counts.of_channel(channel);
+    }
+
+    ctx.reply.count(receivers);
     Ok(())
 }
 
 /// `SPUBLISH shardchannel message`
 fn spublish(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let sent = ctx.node.hub.channels.publish_to_shard_channel(args.get(1), args.get(2));
-    ctx.node.hub.broadcasts.publish(ChannelKind::Shard, args.get(1), args.get(2));
-    ctx.reply.count(sent);
+    let hub = &ctx.node.hub;
+    let channel = args.get(1);
+    let message = args.get(2);
+
+    let mut receivers = hub.channels.publish_to_shard_channel(channel, message);
+    // A cluster client expects all subscribers at the slot's owner. They stay behind when the slot moves, so the other
+    // nodes count at every port.
+    if hub.broadcasts.publish(ChannelKind::Shard, channel, message) {
+        receivers += hub.peer_counts.of_shard_channel(channel);
+    }
+
+    ctx.reply.count(receivers);
     Ok(())
 }
 

@@ -115,6 +115,8 @@ pub struct ConnectionModes {
 pub struct PushState {
     /// The subscriptions. `None` if there are none.
     pub subscriptions: Option<Box<Subscriptions>>,
+    /// Whether other nodes may still count a subscription that has ended. The connection's output waits for them.
+    pub is_withdrawing: bool,
     /// CLIENT TRACKING
     pub tracking: Option<Box<TrackingState>>,
     /// Whether the running remote request has asked to track the keys that it reads.
@@ -188,7 +190,7 @@ impl Session {
     /// Ends the connection's subscriptions, tracking and MONITOR. Called at its end and for RESET.
     pub fn unregister(&mut self, hub: &PushHub) {
         if let Some(subscriptions) = self.pushes.subscriptions.take() {
-            self.channels(hub).unsubscribe_all(self.client.id, &subscriptions);
+            self.pushes.is_withdrawing |= self.channels(hub).unsubscribe_all(self.client.id, *subscriptions);
         }
         self.stop_tracking(hub);
         hub.monitors.remove(&self.client);

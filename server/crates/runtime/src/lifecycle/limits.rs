@@ -51,8 +51,9 @@ pub(super) fn fit_maxclients_to_file_limit(settings: &mut Settings) {
 pub(super) fn report_resource_problems(node: &Node, members: usize) {
     let settings = node.settings.load();
     let raise = |what, remedy| node.cluster.problems.raise(problems::ONGOING_PROBLEM_TTL, what, remedy);
-    // Per peer and direction: one control link, plus a forward link and a replication stream for each worker.
-    let links = members.saturating_sub(1) * (4 * settings.threads + 2);
+    // Per peer and direction: a control link and one for counts of subscribers, plus a forward link and a replication
+    // stream for each worker.
+    let links = members.saturating_sub(1) * (4 * settings.threads + 4);
     let files = limits::open_files_max();
     if links > files.saturating_sub(limits::open_files_max_for_clients().min(settings.clients_max)) {
         raise(

@@ -27,7 +27,7 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{connection::Connection, listener::Accepted, standin};
 use crate::remote::{
-    broadcast,
+    broadcast, counts,
     owner::PeerConnection,
     worker::{WORKER, Worker},
 };
@@ -243,6 +243,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
         if index == 0 {
             // Only worker 0 forwards pub/sub messages to other nodes, so that a client's messages keep their order.
             tokio::spawn(broadcast::run(node.clone()));
+            tokio::spawn(counts::run(node.clone()));
             tokio::spawn(sharing::apply_catalog_code_forever(node.clone()));
         }
         loop {

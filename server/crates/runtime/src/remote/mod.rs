@@ -17,6 +17,7 @@
 //! | `owner` | the other end: runs the requests that arrive |
 //! | `late` | replies and invalidations that are sent later |
 //! | `broadcast` | messages for the subscribers of other nodes |
+//! | `counts` | the numbers of those subscribers, for the reply of PUBLISH |
 //!
 //! 1. The entry node's worker executes a batch. `executor::place` finds the requests for slots of other nodes, which are
 //!    collected in a `RemoteBatch` instead. Each write gets a write id.
@@ -34,6 +35,7 @@
 
 pub mod batch;
 pub(crate) mod broadcast;
+pub(crate) mod counts;
 pub mod entry;
 pub(crate) mod late;
 pub mod links;

@@ -119,6 +119,7 @@ impl PeerConnection {
     pub(crate) async fn run(mut self) {
         let Err(error) = self.serve().await;
         self.serving.node.hub.tracking.remove_subscribed_node(&self.serving.late);
+        self.serving.node.hub.announcements.remove_link(&self.serving.late);
         for client in Vec::from_iter(self.serving.waiting.keys().chain(self.serving.watches.keys()).copied()) {
             self.serving.release(client);
         }
@@ -129,23 +130,22 @@ impl PeerConnection {
 
     async fn serve(&mut self) -> io::Result<Infallible> {
         loop {
-            std::future::poll_fn(|cx| with_worker(|worker| self.poll(cx, worker))).await?;
-            let mut began = Instant::now();
+            let mut began = std::future::poll_fn(|cx| with_worker(|worker| self.poll(cx, worker))).await?;
             for message in std::mem::take(&mut self.published) {
-                deliver_published_message(&self.serving.node, &message)?;
                 if began.elapsed() >= PUBLISH_TIME_SLICE {
                     tokio::task::yield_now().await;
                     began = Instant::now();
                 }
+                deliver_published_message(&self.serving.node, &message)?;
             }
             self.charge.set_if_large(self.unsent.capacity());
             tokio::task::yield_now().await;
         }
     }
 
-    /// Runs the requests that have arrived, and replies with one write. Returns `Ready` if published messages must be
-    /// delivered, or if the link has failed.
-    fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
+    /// Runs the requests that have arrived, and replies with one write. Returns `Ready` if the link has failed, or if
+    /// published messages have arrived: then with the start of their time slice.
+    fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<Instant>> {
         let mut scratch = std::mem::take(&mut worker.read_buf);
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
@@ -164,16 +164,22 @@ impl PeerConnection {
         worker: &mut Worker,
         scratch: &mut [u8],
         out: &mut Vec<u8>,
-    ) -> Poll<io::Result<()>> {
+    ) -> Poll<io::Result<Instant>> {
         loop {
             if std::task::ready!(self.poll_send_unsent(cx)).is_err() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
             let serving = &mut self.serving;
             serving.late.drain_and_register_waker(cx, out);
+            let mut slice_began = None;
             let read = self.inbox.poll_read(cx, &mut self.stream, scratch, |frame| {
                 if frame.kind != kind::PUBLISH {
                     return serving.handle_frame(worker, frame, out);
+                }
+
+                let has_time = slice_began.get_or_insert_with(Instant::now).elapsed() < PUBLISH_TIME_SLICE;
+                if has_time && self.published.is_empty() {
+                    return deliver_published_message(&serving.node, frame.payload);
                 }
                 self.published.push(frame.payload.into());
                 Ok(())
@@ -200,11 +206,12 @@ impl PeerConnection {
                 self.charge.set_if_large(self.unsent.capacity());
                 out.clear();
             }
-            if let Some(first) = self.published.first() {
+            if let Some(began) = slice_began {
                 // Charge only the first message to the memory budget. The later ones are small, because they all fitted
                 // into one socket read.
-                self.charge.set_if_large(self.unsent.capacity() + first.len());
-                return Poll::Ready(Ok(()));
+                self.charge
+                    .set_if_large(self.unsent.capacity() + self.published.first().map_or(0, |first| first.len()));
+                return Poll::Ready(Ok(began));
             }
         }
     }
@@ -284,6 +291,10 @@ impl LinkServer {
                 .map(|id| self.node.store.end_leases_of(id))
                 .map_err(io::Error::other),
             kind::PUBLISH => deliver_published_message(&self.node, frame.payload),
+            kind::ASK_COUNTS => {
+                self.node.hub.announcements.on_asked(&self.late);
+                Ok(())
+            }
             kind::TRACK => {
                 let tracking = &self.node.hub.tracking;
                 if forward::decode_track(frame.payload).map_err(io::Error::other)? {

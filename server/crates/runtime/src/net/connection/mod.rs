@@ -453,11 +453,11 @@ impl Connection {
     /// connection is closed.
     fn send(&mut self, worker: &mut Worker, out: &mut Vec<u8>) -> bool {
         let has_long = worker.runner.long.as_ref().is_some_and(|long| !long.is_empty());
-        let had_unsent = !self.unsent.is_empty();
-        if had_unsent || has_long {
+        let must_wait = !self.unsent.is_empty() || self.session.pushes.is_withdrawing;
+        if must_wait || has_long {
             self.unsent.append(out, worker.runner.long.as_mut());
         }
-        if had_unsent {
+        if must_wait {
             return true;
         }
         let sent = if has_long { self.unsent.send(&self.transport) } else { self.transport.try_write(out) };

@@ -25,6 +25,11 @@ const STALLED_AFTER: Duration = Duration::from_millis(200);
 impl Connection {
     /// Waits until everything is sent. Returns `false` if the connection is closed, or must be.
     pub(super) async fn write_unsent(&mut self) -> bool {
+        // Once a client knows that it has unsubscribed, no PUBLISH may count it. A whole batch shares this wait.
+        if std::mem::take(&mut self.session.pushes.is_withdrawing) {
+            Box::pin(self.node.hub.announcements.wait_for_confirmations()).await;
+        }
+
         while !self.unsent.is_empty() {
             if !self.wait_until_writable().await {
                 return false;
