@@ -19,6 +19,7 @@ mod leaving;
 mod memory;
 mod operators;
 mod rebalancing;
+mod recognising;
 mod reload;
 mod restarts;
 mod returning;

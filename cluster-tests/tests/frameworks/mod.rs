@@ -30,6 +30,8 @@ struct Application {
     queue_key: Option<&'static str>,
     /// Whether one of its scripts or commands uses keys of several slots.
     needs_whole_db: bool,
+    /// The name by which a cluster's refusal calls it.
+    known_as: Option<&'static str>,
 }
 
 const APPLICATIONS: &[Application] = &[
@@ -39,8 +41,8 @@ const APPLICATIONS: &[Application] = &[
     Application::new("python/aiocache_app.py"),
     Application::new("python/cashews_app.py"),
     Application::new("python/revoked_tokens_app.py"),
-    Application::new("python/celery_app.py").with_queue_key("celery").needing_whole_db(),
-    Application::new("python/rq_app.py").with_queue_key("rq:queue:default").needing_whole_db(),
+    Application::new("python/celery_app.py").with_queue_key("celery").needing_whole_db().known_as("Celery"),
+    Application::new("python/rq_app.py").with_queue_key("rq:queue:default").needing_whole_db().known_as("RQ"),
     Application::new("python/arq_app.py").with_queue_key("arq:queue"),
     Application::new("python/huey_app.py").with_queue_key("huey.redis.jobs"),
     Application::new("python/dramatiq_app.py").with_queue_key("dramatiq:default").needing_whole_db(),
@@ -50,7 +52,7 @@ const APPLICATIONS: &[Application] = &[
     Application::new("node/redlock.js"),
     Application::new("node/connect_redis.js"),
     Application::new("node/socket_io.js"),
-    Application::new("node/bullmq.js").with_queue_key("bull:jobs:wait").needing_whole_db(),
+    Application::new("node/bullmq.js").with_queue_key("bull:jobs:wait").needing_whole_db().known_as("BullMQ"),
     Application::new("node/bee_queue.js").with_queue_key("bq:jobs:waiting").needing_whole_db(),
     Application::new("sidekiq_app.rb").with_queue_key("queue:default"),
     Application::new("sessions.php"),
@@ -59,7 +61,7 @@ const APPLICATIONS: &[Application] = &[
 
 impl Application {
     const fn new(path: &'static str) -> Self {
-        Self { path, queue_key: None, needs_whole_db: false }
+        Self { path, queue_key: None, needs_whole_db: false, known_as: None }
     }
 
     const fn with_queue_key(self, key: &'static str) -> Self {
@@ -68,6 +70,16 @@ impl Application {
 
     const fn needing_whole_db(self) -> Self {
         Self { needs_whole_db: true, ..self }
+    }
+
+    const fn known_as(self, name: &'static str) -> Self {
+        Self { known_as: Some(name), ..self }
+    }
+
+    /// Whether the application's error output says what to do.
+    fn is_advised_in(&self, errors: &str) -> bool {
+        let is_named = self.known_as.is_none_or(|name| errors.contains(&format!("This looks like {name}")));
+        is_named && errors.contains("whole database")
     }
 
     /// The command that runs the application. `None`: its language or its packages are not installed.
@@ -136,7 +148,7 @@ fn frameworks_work_spread_over_three_nodes_or_ask_for_a_whole_database() {
     check_each_application(|application| {
         Some(match application.run(&entry, &[("REDIS_OTHER_URL", &other)], || ())? {
             Ok(()) if application.needs_whole_db => Err(format!("{} needs no whole database", application.path)),
-            Err(errors) if application.needs_whole_db && errors.contains("whole database") => Ok(()),
+            Err(errors) if application.needs_whole_db && application.is_advised_in(&errors) => Ok(()),
             result => result,
         })
     });

@@ -89,6 +89,8 @@ pub struct ClusterSettings {
     pub secret_file: SecretFile,
     /// `cluster-secret`; empty: none.
     pub secret: String,
+    /// Whether the node has made up `secret` at its start, so that no other node can join.
+    pub is_secret_random: bool,
     /// `cluster-second-secret`; empty: none.
     pub second_secret: String,
     /// `replicas`: replicas of each slot, not counting its owner.
@@ -154,6 +156,7 @@ impl Default for ClusterSettings {
             name: "rondache".to_owned(),
             secret_file: SecretFile::default(),
             secret: String::new(),
+            is_secret_random: false,
             second_secret: String::new(),
             replicas: 1,
             write_acks: 0,

@@ -2,11 +2,13 @@
 //!
 //! | module | holds |
 //! |---|---|
+//! | [`applications`] | the applications that a node recognises, and their remedies |
 //! | [`bus`] | connections between nodes |
 //! | [`catalog`] | settings, users, rules and code that all nodes share |
 //! | `control_requests` | requests of operators to the cluster layer |
 //! | [`meter`] | how the cluster thread's memory is counted |
 //! | [`obstacles`] | the commands of clients that a cluster refuses |
+//! | [`prerequisites`] | the settings that keep other nodes from joining |
 //! | [`problems`] | what is wrong with this node, and the remedies |
 //! | [`routing`] | the node that executes each slot's commands, as the workers look it up |
 //! | [`saved`] | the file by which a restarted node finds its cluster |
@@ -15,11 +17,13 @@
 //! | [`status`] | the latest status for users and operators, and counters |
 //! | [`thread`] | the thread that gossips, serves the bus port and runs the control links |
 
+pub mod applications;
 pub mod bus;
 pub mod catalog;
 pub(crate) mod control_requests;
 pub mod meter;
 pub mod obstacles;
+pub mod prerequisites;
 pub mod problems;
 pub mod routing;
 pub mod saved;
@@ -35,10 +39,7 @@ use parking_lot::Mutex;
 use rondache_cluster::member::{Addrs, ClientAddrs, WEIGHT_ONE};
 use rondache_config::{cluster::loopback_if_unspecified, settings::Settings};
 use rondache_protocol::bus::identity::{Identity, NodeId};
-use rondache_status::{
-    ClusterStatus, KeysByDatabase,
-    problems::{Problem, problem},
-};
+use rondache_status::{ClusterStatus, KeysByDatabase};
 
 use self::{
     bus::forwarding::SharedDialler,
@@ -134,15 +135,6 @@ impl Cluster {
     pub fn may_write(&self) -> bool {
         !self.routing.refuses_writes()
     }
-}
-
-/// The problem of a node that refuses other nodes at its address, because it has no cluster secret.
-#[must_use]
-pub fn missing_secret(settings: &Settings) -> Option<Problem> {
-    let refusal = settings.check_peer_allowed(own_addrs(settings).client.ip()).err()?;
-    let remedy = "restart this node with the output of 'rondache secret' in RONDACHE_CLUSTER_SECRET; its keys stay if it \
-                  runs with --dir";
-    Some(problem(refusal.to_string(), remedy))
 }
 
 /// The addresses of a node with these settings: the first address of each kind, as it is advertised. Without a cluster

@@ -2,6 +2,7 @@
 //!
 //! A single node records them, to answer "can I add a node?". If they come from an application, it lets no second node
 //! join. In a cluster they are reported as problems, because many applications swallow the errors.
+//! A known [`Application`] is reported by its name, with its own remedy.
 
 use std::{
     fmt::Write as _,
@@ -17,7 +18,11 @@ use rondache_system::clock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use super::problems::ONE_TIME_PROBLEM_TTL;
+use super::{
+    applications::{Application, Evidence},
+    prerequisites::{self, Verdict},
+    problems::ONE_TIME_PROBLEM_TTL,
+};
 
 /// The most commands that an `ObstacleGroup` lists, and the most clients that it lists for each command.
 const LISTED_NAMES_MAX: usize = 8;
@@ -58,10 +63,29 @@ impl ObstacleCause {
     }
 }
 
+/// One call of a command that a cluster refuses.
+#[derive(Debug)]
+pub struct Sighting<'a> {
+    /// The client's database.
+    pub db: usize,
+    /// The name of the command or script.
+    pub name: &'a str,
+    /// Why a cluster refuses it.
+    pub cause: ObstacleCause,
+    /// The name of the client or of its library. It may be empty.
+    pub client: &'a str,
+    /// The client's IP address.
+    pub host: &'a str,
+    /// The application that the call reveals.
+    pub application: Option<&'static Application>,
+    /// A whole database that a remedy can name.
+    pub whole_db: Option<usize>,
+}
+
 /// The commands that a cluster refuses, as seen since `CONFIG RESETSTAT`.
 #[derive(Debug, Default)]
 pub struct Obstacles {
-    /// Bound: three for each database.
+    /// Bound: in each database three, and one for each [`Application`].
     groups: Mutex<Vec<ObstacleGroup>>,
     /// Until when a second node may join in spite of them, by the boot clock.
     admits_until_ms: AtomicU64,
@@ -79,6 +103,12 @@ pub struct ObstacleGroup {
     commands: Vec<(String, ObstacleCause, Vec<String>)>,
     /// The calls that have run, up to [`APPLICATION_CALLS_MIN`], and the hour of the last one (Unix time).
     calls: (u8, u64),
+    /// The id of the [`Application`] that sends the commands.
+    #[serde(default)]
+    application: Option<String>,
+    /// A whole database that a remedy can name.
+    #[serde(skip)]
+    whole_db: Option<usize>,
     /// Until when the group is reported as a problem, by the boot clock.
     #[serde(skip)]
     reported_until_ms: u64,
@@ -88,29 +118,53 @@ fn unix_hour() -> u64 {
     clock::unix_ms() / 3_600_000
 }
 
+/// Makes a text that a client has chosen fit for logs and terminals.
+fn printable(text: &str) -> String {
+    text.chars().take(NAME_LEN_MAX).map(|it| if it.is_ascii_graphic() || it == ' ' { it } else { '?' }).collect()
+}
+
+/// Returns a group that makes the answer "Not yet", by preference one with silent harm or of a known application.
+fn worst_group(groups: &[ObstacleGroup]) -> Option<&ObstacleGroup> {
+    // An application's calls are in several groups if only some of them are recognised.
+    let is_frequent = |group: &&ObstacleGroup| {
+        let related = groups.iter().filter(|other| (other.db, other.cause) == (group.db, group.cause));
+        related.map(ObstacleGroup::recent_calls).fold(0, u8::saturating_add) >= APPLICATION_CALLS_MIN
+    };
+
+    let refused = groups.iter().filter(|it| it.cause != Some(ObstacleCause::Isolation) && it.recent_calls() > 0);
+    refused.filter(is_frequent).max_by_key(|group| (group.is_harm_silent(), group.application.is_some()))
+}
+
 impl Obstacles {
     /// Records a command and its client. `is_refused`: the node is in a cluster, so the command has failed. It is then
     /// also reported as a problem.
-    pub fn record(&self, db: usize, (name, cause): (&str, ObstacleCause), client: &str, is_refused: bool) {
-        let [name, client] = [name, client].map(|text| text.chars().take(NAME_LEN_MAX).collect::<String>());
-        let (mut groups, common) = (self.groups.lock(), (cause >= ObstacleCause::NeedsOneNode).then_some(cause));
-        let at = groups.binary_search_by_key(&(db, common), |group| (group.db, group.cause)).unwrap_or_else(|at| {
-            groups.insert(at, ObstacleGroup { db, cause: common, ..ObstacleGroup::default() });
+    pub fn record(&self, sighting: &Sighting<'_>, is_refused: bool) {
+        let Sighting { db, application, whole_db, .. } = *sighting;
+        if is_refused && application.is_some_and(|it| matches!(it.evidence, Evidence::Probe | Evidence::Risk)) {
+            return;
+        }
+
+        let cause = Some(sighting.cause).filter(|cause| *cause >= ObstacleCause::NeedsOneNode);
+        let id = application.map(|it| it.id);
+        let mut groups = self.groups.lock();
+        let found = groups.binary_search_by(|it| (it.db, it.cause, it.application.as_deref()).cmp(&(db, cause, id)));
+        let at = found.unwrap_or_else(|at| {
+            let application = id.map(str::to_owned);
+            groups.insert(at, ObstacleGroup { db, cause, application, whole_db, ..ObstacleGroup::default() });
             at
         });
+
         let group = &mut groups[at];
-        let known = group.commands.iter().position(|known| known.0 == name && known.1 == cause);
-        let mut clients = known.map(|at| group.commands.remove(at).2).unwrap_or_default();
-        if clients.len() < LISTED_NAMES_MAX && !clients.contains(&client) {
-            clients.push(client);
-        }
-        group.commands.push((name, cause, clients));
-        group.commands.drain(..group.commands.len().saturating_sub(LISTED_NAMES_MAX));
-        let calls = (group.recent_calls().min(APPLICATION_CALLS_MIN - 1) + 1, unix_hour());
+        group.list_command(sighting);
         if is_refused {
-            group.report_as_problem();
-        } else if std::mem::replace(&mut group.calls, calls) != calls {
+            return group.report_as_problem();
+        }
+
+        if group.count_call() {
             self.changed.notify_one();
+        }
+        if let Some(application) = application.filter(|_| found.is_err()) {
+            tracing::info!("before you add a node: {}; {}", group.describe(WOULD_REFUSE), application.remedy(whole_db));
         }
     }
 
@@ -141,8 +195,8 @@ impl Obstacles {
         self.admits_until_ms.store(clock::boot_ms() + ONE_TIME_PROBLEM_TTL.as_millis() as u64, Relaxed);
     }
 
-    fn keeps_nodes_out(&self, group: &ObstacleGroup) -> bool {
-        group.is_of_application() && self.admits_until_ms.load(Relaxed) <= clock::boot_ms()
+    fn is_admitting(&self) -> bool {
+        clock::boot_ms() < self.admits_until_ms.load(Relaxed)
     }
 
     /// Forgets all obstacles.
@@ -160,7 +214,8 @@ impl Obstacles {
     pub fn restore(&self, saved: &[ObstacleGroup], whole: WholeDatabases) {
         let remains =
             |it: &&ObstacleGroup| it.cause == Some(ObstacleCause::NeedsOneNode) || whole.bits() >> it.db & 1 == 0;
-        *self.groups.lock() = saved.iter().filter(remains).cloned().collect();
+        let whole_db = (whole.bits() != 0).then(|| whole.bits().trailing_zeros() as usize);
+        *self.groups.lock() = saved.iter().filter(remains).map(|it| ObstacleGroup { whole_db, ..it.clone() }).collect();
     }
 
     /// Returns a problem for each group of commands that the cluster has refused lately.
@@ -172,77 +227,101 @@ impl Obstacles {
     /// Why a second node must wait, and what to do. `me` is this node's address for clients.
     pub(super) fn reason_to_wait(&self, me: SocketAddr) -> Option<Problem> {
         let groups = self.groups.lock();
-        let group = groups.iter().find(|group| self.keeps_nodes_out(group))?;
-        Some(Problem {
-            what: format!(
-                "a second node must wait, because a cluster would refuse commands that an application sends to database {}",
-                group.db
+        let group = worst_group(&groups).filter(|_| !self.is_admitting())?;
+
+        let what = format!(
+            "a second node must wait, because a cluster would refuse commands that an application sends to database {}",
+            group.db
+        );
+        let doctor = format!("'rondache doctor --node {me}'");
+        Some(match group.application() {
+            Some(application) => problem(
+                format!("{what}. {}", application.diagnosis()),
+                &format!("{}. {doctor} says how to let the node in", application.remedy(group.whole_db)),
             ),
-            remedy: format!("'rondache doctor --node {me}' names them, and what to do"),
-            command: None,
+            None => problem(what, &format!("{doctor} names them, and what to do")),
         })
     }
 
     /// Answers whether a second node may join. `may_change` says whether a restart can change `whole-databases`.
     pub(super) fn growth(&self, settings: &Settings, may_change: bool) -> Growth {
-        let (whole, missing_secret) = (settings.cluster.whole_databases, crate::missing_secret(settings));
+        let (mut verdict, prerequisites) = prerequisites::judge(settings);
         let groups = self.groups.lock();
-        let helped = groups.iter().filter(|group| group.cause.is_none());
-        let wanted =
-            show_databases(WholeDatabases::from_bits(helped.fold(whole.bits(), |bits, group| bits | 1 << group.db)));
-        let other = if whole.bits() == 0 {
-            "a whole database".to_owned()
-        } else {
-            format!("database {}", whole.bits().trailing_zeros())
-        };
-        const CLEAR: &str = "clear this record with the command below";
-        let describe = |group: &ObstacleGroup| {
-            let db = group.db;
-            let moving = format!("let these clients use {other}, where any keys go together, and then {CLEAR}");
-            let (verb, remedy) = match group.cause {
-                Some(ObstacleCause::Isolation) => {
-                    ("run, but isolate only within each slot,", format!("if that matters, {moving}"))
-                }
-                Some(_) => ("refuse", format!("{CHANGE_APPLICATION_REMEDY}. Then {CLEAR}")),
-                None if may_change => (
-                    "refuse",
-                    format!(
-                        "{moving}. Or restart this node with --whole-databases {wanted}: database {db} then gains failover from more \
-                     nodes, but no room. The keys stay if the node runs with --dir"
-                    ),
-                ),
-                None => ("refuse", moving),
-            };
-            Problem {
-                what: format!("in database {db} a cluster would {verb} {}", group.format_commands()),
-                remedy,
-                command: Some(AdvisedCommand::call("CONFIG", "RESETSTAT", "")),
-            }
-        };
-        let answer = match groups.iter().any(ObstacleGroup::is_of_application) {
-            true => "Not yet.",
-            false if missing_secret.is_some() => "Yes, once this node has a secret:",
-            false if groups.is_empty() => "Yes: a cluster would accept all commands that this node has seen.",
-            false => "Yes, but note:",
-        };
-        let admission = groups.iter().any(|group| self.keeps_nodes_out(group)).then(|| Problem {
-            command: Some(AdvisedCommand::Admit),
-            ..problem("until then a second node waits".to_owned(), "if those commands may fail, let it in")
-        });
-        let obstacles = groups.iter().map(describe).chain(admission).chain(missing_secret).collect();
-        Growth { answer: format!("Can I add a node? {answer}"), obstacles }
+
+        let helped = groups.iter().filter(|group| group.cause.is_none() && group.evidence() != Evidence::Risk);
+        let wanted = helped.fold(settings.cluster.whole_databases.bits(), |bits, group| bits | 1 << group.db);
+        let wanted = may_change.then_some(WholeDatabases::from_bits(wanted));
+        let shown = groups.iter().filter(|group| !groups.iter().any(|other| other.confirms_risk_of(group)));
+        let mut obstacles = Vec::from_iter(shown.map(|group| group.warning(wanted)));
+
+        if worst_group(&groups).is_some() {
+            verdict = Verdict::NotYet;
+            obstacles.extend((!self.is_admitting()).then(|| Problem {
+                command: Some(AdvisedCommand::Admit),
+                ..problem("until then a second node waits".to_owned(), "if those commands may fail, let it in")
+            }));
+        } else if !groups.is_empty() {
+            verdict = verdict.max(Verdict::WithNotes);
+        }
+
+        obstacles.extend(prerequisites);
+        Growth { answer: format!("Can I add a node? {}", verdict.text()), obstacles }
     }
 }
 
 const CHANGE_APPLICATION_REMEDY: &str = "change the application: no setting makes this work in a cluster";
+const WOULD_REFUSE: &str = "a cluster would refuse";
 
 impl ObstacleGroup {
-    fn recent_calls(&self) -> u8 {
-        if unix_hour() < self.calls.1 + COUNTED_HOURS { self.calls.0 } else { 0 }
+    fn application(&self) -> Option<&'static Application> {
+        Application::by_id(self.application.as_deref()?)
     }
 
-    fn is_of_application(&self) -> bool {
-        self.cause != Some(ObstacleCause::Isolation) && self.recent_calls() >= APPLICATION_CALLS_MIN
+    fn evidence(&self) -> Evidence {
+        self.application().map_or(Evidence::Failure, |application| application.evidence)
+    }
+
+    fn is_harm_silent(&self) -> bool {
+        matches!(self.evidence(), Evidence::SilentHarm | Evidence::Probe)
+    }
+
+    /// Whether this group shows the harm that `other` only warns of.
+    fn confirms_risk_of(&self, other: &Self) -> bool {
+        let subject = |group: &Self| (group.db, group.application().map(|application| application.name));
+        other.evidence() == Evidence::Risk && self.is_harm_silent() && subject(self) == subject(other)
+    }
+
+    fn list_command(&mut self, sighting: &Sighting<'_>) {
+        let name = printable(sighting.name);
+        let client = match sighting.client {
+            "" => sighting.host.to_owned(),
+            client => format!("{} at {}", printable(client), sighting.host),
+        };
+
+        let known = self.commands.iter().position(|known| known.0 == name && known.1 == sighting.cause);
+        let mut clients = known.map(|at| self.commands.remove(at).2).unwrap_or_default();
+        if clients.len() < LISTED_NAMES_MAX && !clients.contains(&client) {
+            clients.push(client);
+        }
+
+        self.commands.push((name, sighting.cause, clients));
+        self.commands.drain(..self.commands.len().saturating_sub(LISTED_NAMES_MAX));
+    }
+
+    /// Counts a call that has run, and returns whether the group should be saved again.
+    fn count_call(&mut self) -> bool {
+        let count = match self.evidence() {
+            Evidence::Failure => self.recent_calls().min(APPLICATION_CALLS_MIN - 1) + 1,
+            Evidence::SilentHarm | Evidence::Probe => APPLICATION_CALLS_MIN,
+            Evidence::Risk => return false,
+        };
+        let calls = (count, unix_hour());
+        std::mem::replace(&mut self.calls, calls) != calls
+    }
+
+    /// Calls with silent harm always count as recent: a process that has probed once may run for months.
+    fn recent_calls(&self) -> u8 {
+        if self.is_harm_silent() || unix_hour() < self.calls.1 + COUNTED_HOURS { self.calls.0 } else { 0 }
     }
 
     fn report_as_problem(&mut self) {
@@ -257,12 +336,61 @@ impl ObstacleGroup {
         }
     }
 
+    /// The report of a cluster's member.
     fn problem(&self) -> Problem {
-        let remedy = match self.cause {
-            Some(_) => CHANGE_APPLICATION_REMEDY,
-            None => "let these clients use a whole database (by default 8 to 15), or give their keys a common {tag}",
+        let remedy = match (self.application(), self.cause) {
+            (Some(application), _) => &application.remedy(self.whole_db),
+            (None, Some(_)) => CHANGE_APPLICATION_REMEDY,
+            (None, None) => {
+                "let these clients use a whole database (by default 8 to 15), or give their keys a common {tag}"
+            }
         };
-        problem(format!("in database {} the cluster refuses {}", self.db, self.format_commands()), remedy)
+        problem(self.describe("the cluster refuses"), remedy)
+    }
+
+    /// The report of a single node. `wanted` is the value of `whole-databases` that helps, if a restart can change it.
+    fn warning(&self, wanted: Option<WholeDatabases>) -> Problem {
+        const CLEAR: &str = "clear this record with the command below";
+
+        let other = self.whole_db.map_or_else(|| "a whole database".to_owned(), |db| format!("database {db}"));
+        let moving = format!("let these clients use {other}, where any keys go together, and then {CLEAR}");
+        let (treatment, mut remedy) = match (self.application(), self.cause) {
+            (Some(application), _) => (WOULD_REFUSE, format!("{}. Then {CLEAR}", application.remedy(self.whole_db))),
+            (None, Some(ObstacleCause::Isolation)) => {
+                ("a cluster would run, but isolate only within each slot,", format!("if that matters, {moving}"))
+            }
+            (None, Some(_)) => (WOULD_REFUSE, format!("{CHANGE_APPLICATION_REMEDY}. Then {CLEAR}")),
+            (None, None) => (WOULD_REFUSE, moving),
+        };
+
+        if let Some(wanted) = wanted.filter(|_| self.cause.is_none() && self.evidence() != Evidence::Risk) {
+            remedy += &format!(
+                ". Or restart this node with --whole-databases {}: database {} then gains failover from more nodes, but \
+                 no room. The keys stay if the node runs with --dir",
+                show_databases(wanted),
+                self.db
+            );
+        }
+        Problem {
+            what: self.describe(treatment),
+            remedy,
+            command: Some(AdvisedCommand::call("CONFIG", "RESETSTAT", "")),
+        }
+    }
+
+    /// Says what happens to which commands, and what that means for their application.
+    fn describe(&self, treatment: &str) -> String {
+        let clients = || self.commands.last().map(|(_, _, clients)| clients.join(", ")).unwrap_or_default();
+        let event = match self.evidence() {
+            Evidence::Failure | Evidence::SilentHarm => format!("{treatment} {}", self.format_commands()),
+            Evidence::Probe => format!("a client has started while this node was alone (from {})", clients()),
+            Evidence::Risk => format!("a client may need a setting (from {})", clients()),
+        };
+
+        match self.application() {
+            Some(application) => format!("in database {} {event}. {}", self.db, application.diagnosis()),
+            None => format!("in database {} {event}", self.db),
+        }
     }
 
     fn format_commands(&self) -> String {

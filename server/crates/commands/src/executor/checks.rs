@@ -145,7 +145,7 @@ impl Executor<'_, '_> {
         if !session.is_redirected(&self.node.store) || spec.is_flush() {
             let queued = self
                 .check_allowed_in_cluster_transaction(db, spec, args)
-                .inspect_err(|_| self.record_cluster_obstacle(session, spec, args));
+                .map_err(|refusal| self.report_cluster_refusal(session, spec, args, refusal));
             let checked = queued.and_then(|()| self.check_session_change(session, db, spec, args));
             if !self.is_alone() {
                 checked?;
@@ -185,7 +185,7 @@ impl Executor<'_, '_> {
             transaction.has_keys || is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
         if transaction.has_keys && transaction.changes_session {
             let name = "a transaction with keys that changes its connection's state";
-            self.node.record_cluster_incompatibility(session, session.db, name, ObstacleCause::NeedsOneNode);
+            self.node.record_cluster_incompatibility(session, session.db, name, ObstacleCause::NeedsOneNode, None);
             return Err(CommandError::err(
                 "a transaction with keys cannot change the state of its connection in a cluster: send HELLO, SUBSCRIBE, \
                  CLIENT TRACKING and their like before MULTI",

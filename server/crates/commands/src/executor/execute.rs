@@ -347,7 +347,7 @@ impl<'e, 's> Executor<'e, 's> {
         if self.conditions.is_clustered && is_routed && session.transaction.is_none() {
             match self
                 .route_command(spec, planned, reads_replica)
-                .inspect_err(|_| self.record_cluster_obstacle(session, spec, &planned.args))?
+                .map_err(|refusal| self.report_cluster_refusal(session, spec, &planned.args, refusal))?
             {
                 ExecutionTarget::Here => {}
                 place => return remote(place),

@@ -1,7 +1,7 @@
 //! Decides which node executes a command: this node, the owner of the command's slot, or several nodes.
 
 use rondache_node::session::Session;
-use rondache_peers::obstacles::ObstacleCause;
+use rondache_peers::{applications::Call, obstacles::ObstacleCause};
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread},
     slot::Database,
@@ -133,27 +133,39 @@ impl Executor<'_, '_> {
         let always_works = matches!(spec.spread, Spread::Split(_) | Spread::FirstReady | Spread::AllNodes(_));
         if !always_works
             && !spec.flags.contains(Flags::RUNS_COMMANDS)
-            && self.route_general_case(spec, planned, false).is_err()
+            && let Err(refusal) = self.route_general_case(spec, planned, false)
         {
-            self.record_cluster_obstacle(session, spec, &planned.args);
+            self.report_cluster_refusal(session, spec, &planned.args, refusal);
         }
     }
 
-    /// Records a command that a cluster refuses, and why. `rondache doctor` reports such commands.
+    /// Records a command that a cluster refuses, for `rondache doctor`. Returns the error for the client.
     #[cold]
-    pub(super) fn record_cluster_obstacle(&self, session: &mut Session, spec: &CommandSpec, args: &Args<'_>) {
+    #[inline(never)]
+    pub(super) fn report_cluster_refusal(
+        &self,
+        session: &mut Session,
+        spec: &CommandSpec,
+        args: &Args<'_>,
+        refusal: CommandError,
+    ) -> CommandError {
         let mut names_a_database = false;
         spec.databases.for_each_index(args.len(), |index| args.get(index), |_| names_a_database = true);
         let cause = match spec.flags.contains(Flags::WHOLE_KEYSPACE) {
             // Do not record WAIT: it is refused only for invalid arguments, which has nothing to do with the cluster.
-            _ if spec.waits_for_replicas() => return,
+            _ if spec.waits_for_replicas() => return refusal,
             _ if names_a_database => ObstacleCause::NeedsOneNode,
             false => ObstacleCause::SeveralSlots,
             true if spec.has_keys() => ObstacleCause::UnnamedKeys,
             true if spec.may_use_unnamed_keys() => ObstacleCause::AllKeys,
             true => ObstacleCause::NeedsOneNode,
         };
-        self.node.record_cluster_incompatibility(session, session.db_for_next_command(), spec.name, cause);
+
+        let call = Call::of_command(spec, args, &session.client.facts().lib_name);
+        self.node.record_cluster_incompatibility(session, session.db_for_next_command(), spec.name, cause, Some(&call));
+
+        let needs_remedy = cause != ObstacleCause::NeedsOneNode && !self.is_alone();
+        if needs_remedy { self.node.explain_refusal(refusal, &call) } else { refusal }
     }
 
     /// Decides where a command runs that uses keys it does not name, such as KEYS. Returns `None` if it is routed by

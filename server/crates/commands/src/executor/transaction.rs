@@ -116,7 +116,7 @@ impl Executor<'_, '_> {
             self.recheck_permissions(session, transaction)?;
         }
         if session.watched_slots(&self.node.store) == Slots::Many && !session.is_redirected(&self.node.store) {
-            self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Watch);
+            self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Watch, None);
         }
         match self.route_transaction(session, transaction)? {
             ExecutionTarget::Here => {}
@@ -341,7 +341,7 @@ impl Executor<'_, '_> {
             append_shards_of_keys(queued.db, queued.command.spec, &queued.args, &mut shards);
         }
         if shards.iter().any(|shard| *shard != shards[0]) && self.is_alone() {
-            self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Isolation);
+            self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Isolation, None);
         }
         for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
             shards.push(self.node.store.key(*db, key).shard());

@@ -6,6 +6,7 @@ pub mod blocked;
 pub(crate) mod cluster_status;
 mod invalidators;
 pub mod meter;
+mod obstacles;
 pub mod progress;
 pub mod snapshots;
 pub mod survey;
@@ -22,10 +23,7 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use rondache_clients::{client::Clients, hub, pause};
 use rondache_config::settings::{Settings, SettingsCell};
-use rondache_peers::{
-    Cluster,
-    obstacles::{APPLICATION_CALLS_MIN, ObstacleCause},
-};
+use rondache_peers::Cluster;
 use rondache_protocol::{
     bus::identity::NodeId,
     command::{CommandSpec, ConnectionEffect, Flags},
@@ -204,36 +202,6 @@ impl Node {
         let is_exceeded = flags.contains(Flags::WRITE) && ks.pending_effect_bytes() > TRANSACTION_BYTES_MAX
             || flags.contains(Flags::DENYOOM) && self.memory.has_batch_overrun_limit(TRANSACTION_BYTES_MAX as u64);
         if is_exceeded { Err(TRANSACTION_TOO_LARGE) } else { Ok(()) }
-    }
-
-    /// Records that a cluster refuses a client's command in a database, or would refuse it.
-    #[cold]
-    pub fn record_cluster_incompatibility(&self, session: &mut Session, db: usize, name: &str, cause: ObstacleCause) {
-        /// The most distinct commands that are recorded per client and second. Repeats and further ones are skipped,
-        /// because recording takes a shared lock.
-        const REPORTS_PER_SECOND_MAX: usize = 32;
-        let ((second, noted, calls), now_s) = (&mut session.obstacles, clock::boot_ms() / 1000);
-        if std::mem::replace(second, now_s) != now_s {
-            noted.clear();
-            *calls = 0;
-        }
-        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(name.as_bytes(), (db << 8 | cause as usize) as u64);
-        // The first calls of each second all count, so that a short burst tells an application from a person.
-        *calls = calls.saturating_add((cause != ObstacleCause::Isolation).into());
-        let counts = cause != ObstacleCause::Isolation && *calls <= APPLICATION_CALLS_MIN;
-        if noted.contains(&hash) && !counts || noted.len() == REPORTS_PER_SECOND_MAX {
-            return;
-        }
-        noted.push(hash);
-        let (addr, client) = session.client_addr_and_name();
-        let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
-        let client = if client.is_empty() { session.client.facts().lib_name.clone() } else { client };
-        let client = if client.is_empty() { host.to_owned() } else { format!("{client} at {host}") };
-        let cause =
-            if self.store.database(db).whole_slot().is_some() { cause.max(ObstacleCause::NeedsOneNode) } else { cause };
-        // Upper-case command names only. A script's name is recognised by the space in it.
-        let name = if name.contains(' ') { name.to_owned() } else { name.to_ascii_uppercase() };
-        self.cluster.problems.obstacles.record(db, (&name, cause), &client, !self.cluster.routing.is_alone());
     }
 
     /// Stops the node. In a cluster it first hands its slots to the other members.

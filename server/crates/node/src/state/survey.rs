@@ -21,6 +21,7 @@ use rondache_config::{
 };
 use rondache_peers::{
     bus::{control::Control, links::ControlLinks},
+    prerequisites,
     routing::Route,
 };
 use rondache_protocol::{
@@ -301,8 +302,9 @@ impl Node {
             hint += " Start it on a machine of its own.";
             format!("{}:{}", if seed.is_ipv4() { "0.0.0.0" } else { "[::]" }, seed.port())
         };
-        if let Some(problem) = rondache_peers::missing_secret(&settings) {
-            hint += &format!(" First {}. The new node needs the same secret.", problem.remedy);
+        let changes = Vec::from_iter(prerequisites::needed_changes(&settings).map(|problem| problem.remedy));
+        if !changes.is_empty() {
+            hint += &format!(" First {}. The new node needs the same secret.", changes.join(". Also "));
         } else if !settings.cluster.secret.is_empty() {
             hint += " It needs the cluster's secret in RONDACHE_CLUSTER_SECRET.";
         }
@@ -310,8 +312,9 @@ impl Node {
             hint += " Add your flags for TLS.";
         }
         let kind = if settings.has_plain_port { "--listen" } else { "--port 0 --tls-listen" };
+        let join = prerequisites::seed(&settings);
         let flags =
-            format!("{kind} {listen} --join {seed} --maxmemory {}mb", settings.maxmemory_bytes.div_ceil(1 << 20));
+            format!("{kind} {listen} --join {join} --maxmemory {}mb", settings.maxmemory_bytes.div_ceil(1 << 20));
         let mut flags = Vec::from_iter(flags.split(' ').map(str::to_owned));
         if settings.cluster.name != Settings::default().cluster.name {
             flags.extend(["--cluster-name".to_owned(), settings.cluster.name.clone()]);

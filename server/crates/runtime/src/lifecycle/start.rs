@@ -195,6 +195,7 @@ impl RunningNode {
             // Set a random cluster secret, so that no other node can join. Otherwise any local user could start a node,
             // join it to this one, and copy the keys.
             settings.cluster.secret = format!("{:x}{:x}", secure_random_u64(), secure_random_u64());
+            settings.cluster.is_secret_random = true;
         }
         // Load the TLS configuration again, now that the settings contain the bound ports. It keeps a copy of the TLS
         // settings to detect changes, and would otherwise see these ports as a change.

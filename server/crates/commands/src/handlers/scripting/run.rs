@@ -20,7 +20,7 @@ use mlua::{Function, Value};
 use rondache_acl::user::User;
 use rondache_memory::{Memory, budget::SMALL_BUFFER_BYTES_MAX};
 use rondache_node::Node;
-use rondache_peers::{catalog, obstacles::ObstacleCause, routing::guard::HARMLESS_SCRIPT_MS_MAX};
+use rondache_peers::{applications::Call, catalog, obstacles::ObstacleCause, routing::guard::HARMLESS_SCRIPT_MS_MAX};
 use rondache_protocol::{
     command::{CommandSpec, Flags, Group},
     resp::writer::{ReplyLimit, ReplyWriter, RespVersion},
@@ -286,13 +286,14 @@ struct CalledScript<'p> {
 }
 
 impl CalledScript<'_> {
-    fn note_cluster_obstacle(&self, ctx: &mut Ctx<'_, '_>, cause: ObstacleCause) {
+    fn note_cluster_obstacle(&self, ctx: &mut Ctx<'_, '_>, args: &Args<'_>, cause: ObstacleCause) {
         let kind = if self.kind == Kind::Script { "script" } else { "function" };
         ctx.node.record_cluster_incompatibility(
             ctx.session,
             ctx.session.db,
             &format!("{kind} {}", (self.name)()),
             cause,
+            Some(&Call::of_script(args)),
         );
     }
 
@@ -327,7 +328,7 @@ fn run_script(
     function: &Function,
 ) -> CommandResult {
     if callee.flags.contains(ScriptFlags::NO_CLUSTER) {
-        callee.note_cluster_obstacle(ctx, ObstacleCause::NeedsOneNode);
+        callee.note_cluster_obstacle(ctx, args, ObstacleCause::NeedsOneNode);
     }
     callee.check_flags(ctx)?;
     let database = ctx.ks.database();
@@ -338,6 +339,10 @@ fn run_script(
     let is_clustered =
         !ctx.node.cluster.routing.is_alone() || ctx.waiting.is_in_transaction_or_script() && !ctx.ks.holds_all();
     if !is_clustered && callee.reach.get() != KeyUsage::Declared {
+        // Only a script's first run is examined, so that later runs pay nothing.
+        if callee.reach.get() == KeyUsage::Unknown {
+            ctx.node.record_application_at_risk(ctx.session, &Call::of_script(args));
+        }
         lock_all_shards(ctx)?;
     }
     let (db, reply_from) = (ctx.session.db, ctx.reply.len());
@@ -381,7 +386,7 @@ fn run_script(
     run.ctx.ks.end_effect_group(was_transaction);
     run.finish(callee.reach);
     if let Some(cause) = run.obstacle {
-        callee.note_cluster_obstacle(ctx, cause);
+        callee.note_cluster_obstacle(ctx, args, cause);
     }
     if let Some((text, is_counted)) = failure {
         ctx.reply.buf().truncate(reply_from);
@@ -604,11 +609,12 @@ impl ScriptRun<'_, '_, '_> {
             self.obstacle.get_or_insert(ObstacleCause::UnnamedKeys);
         }
         if self.is_clustered {
-            return match self.slot {
-                Some(held) if held == slot => Ok(()),
-                Some(_) => Err(refused_call_error(CROSS_SLOT_ERROR)),
-                None => Err(refused_call_error(NO_DECLARED_KEYS_ERROR)),
+            let refusal = match self.slot {
+                Some(held) if held == slot => return Ok(()),
+                Some(_) => refused_call_error(CROSS_SLOT_ERROR),
+                None => refused_call_error(NO_DECLARED_KEYS_ERROR),
             };
+            return Err(self.ctx.node.explain_refusal(refusal, &Call::of_script(self.args)));
         }
         if self.declared.binary_search(&shard).is_ok() {
             return Ok(());
