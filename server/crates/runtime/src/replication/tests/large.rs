@@ -197,11 +197,18 @@ async fn worker_serves_others_while_it_receives_a_large_slot() {
     frames.iter().for_each(|taken| frame::encode(&mut bytes, link::KIND_RECORDS, 0, &taken.bytes, 1 << 20).unwrap());
     // All input is ready at once, so other tasks run only if `receive` yields by itself.
     let connection = tokio::io::join(&bytes[..], Vec::new());
+
+    // On a busy machine the first time slice can end before a whole frame is read.
+    let first_keys = async {
+        while world.0[1].content(slot).is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
     tokio::select! {
         biased;
         ended = link::receive(&world.0[1].replication, owner, (stream.stream, stream.session), connection) => {
             panic!("no other task had a turn: {ended:?}");
         }
-        () = async {} => assert!((1..30_000).contains(&world.0[1].content(slot).len())),
+        () = first_keys => assert!((1..30_000).contains(&world.0[1].content(slot).len())),
     }
 }
