@@ -24,7 +24,7 @@ const WHOLE_DB: &str = "<db>";
 pub enum Evidence {
     /// A cluster refuses the call, and the application visibly fails.
     Failure,
-    /// A cluster refuses the call, and wrong results follow elsewhere.
+    /// A cluster refuses the call, and other calls then get wrong results.
     SilentHarm,
     /// The library tests whether it talks to a cluster. A refusal is harmless, but a success leads to silent harm.
     Probe,
