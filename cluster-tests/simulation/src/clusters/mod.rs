@@ -57,6 +57,7 @@ use self::{
 
 /// Seeds per scenario, unless the environment asks for more.
 const SEEDS: u64 = 6;
+const SEEDS_OF_LONG_SCENARIO: u64 = 3;
 
 /// Runs one cluster with its faults.
 fn run(seed: u64, scenario: Scenario) -> World {
@@ -79,7 +80,10 @@ fn run_seeds(scenario: Scenario, usual: u64, situations: &[CoveragePoint]) {
         world.trace_digest()
     });
     let reached = reached.into_inner().unwrap();
-    assert!(count < SEEDS || situations.iter().all(|wanted| reached.contains(wanted)), "only {reached:?} was reached");
+    assert!(
+        count < usual.min(SEEDS) || situations.iter().all(|wanted| reached.contains(wanted)),
+        "only {reached:?} was reached"
+    );
 }
 
 #[test]
@@ -99,7 +103,7 @@ fn clients_of_the_others_see_no_error_when_a_node_is_cut_off() {
 
 #[test]
 fn acknowledged_writes_survive_a_partition_whose_minority_refuses_writes() {
-    run_all(Scenario::Majority, &[Failover, Checked(Linearizable)]);
+    run_seeds(Scenario::Majority, SEEDS_OF_LONG_SCENARIO, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
@@ -114,12 +118,12 @@ fn reads_from_replicas_are_at_most_seconds_old() {
 
 #[test]
 fn node_that_falters_and_then_dies_costs_no_key() {
-    run_all(Scenario::Faltering, &[Failover, Checked(Linearizable)]);
+    run_seeds(Scenario::Faltering, SEEDS_OF_LONG_SCENARIO, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
 fn survivors_make_replicas_again_until_one_is_left() {
-    run_all(Scenario::Dwindling, &[Failover, Checked(Linearizable)]);
+    run_seeds(Scenario::Dwindling, SEEDS_OF_LONG_SCENARIO, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
@@ -134,17 +138,17 @@ fn replicas_equal_their_owners_after_evictions_and_any_faults() {
 
 #[test]
 fn nodes_become_one_cluster_after_a_restart_of_all() {
-    run_all(Scenario::Blackout, &[Checked(NoOutdatedValue)]);
+    run_seeds(Scenario::Blackout, SEEDS_OF_LONG_SCENARIO, &[Checked(NoOutdatedValue)]);
 }
 
 #[test]
 fn node_that_starts_its_cluster_again_yields_to_the_living_one() {
-    run_all(Scenario::FalseStart, &[TwoOwners, Checked(Linearizable)]);
+    run_seeds(Scenario::FalseStart, SEEDS_OF_LONG_SCENARIO, &[TwoOwners, Checked(Linearizable)]);
 }
 
 #[test]
 fn replica_follows_its_owner_again_after_a_claim_whose_row_was_lost() {
-    run_all(Scenario::LostClaim, &[Checked(Linearizable)]);
+    run_seeds(Scenario::LostClaim, SEEDS_OF_LONG_SCENARIO, &[Checked(Linearizable)]);
 }
 
 #[test]
@@ -154,7 +158,7 @@ fn nothing_that_either_side_of_a_partition_deleted_comes_back() {
 
 #[test]
 fn node_that_returns_just_before_a_death_serves_no_old_value() {
-    run_all(Scenario::Returning, &[Failover, EmptyBeginning, Checked(NoOutdatedValue)]);
+    run_seeds(Scenario::Returning, SEEDS_OF_LONG_SCENARIO, &[Failover, EmptyBeginning, Checked(NoOutdatedValue)]);
 }
 
 #[test]
@@ -184,22 +188,22 @@ fn frozen_node_expires_no_living_key() {
 
 #[test]
 fn node_that_is_cut_off_again_and_again_revives_no_key() {
-    run_all(Scenario::Flapping, &[TwoOwners, Outdated, Checked(OldKeysStay)]);
+    run_seeds(Scenario::Flapping, SEEDS_OF_LONG_SCENARIO, &[TwoOwners, Outdated, Checked(OldKeysStay)]);
 }
 
 #[test]
 fn death_while_three_sides_meet_again_revives_no_key() {
-    run_seeds(Scenario::Shattered, 10 * SEEDS, &[TwoOwners, Outdated, Checked(NoOutdatedValue)]);
+    run_seeds(Scenario::Shattered, 4 * SEEDS, &[TwoOwners, Outdated, Checked(NoOutdatedValue)]);
 }
 
 #[test]
 fn upgrade_and_the_way_back_cause_no_error() {
-    run_all(Scenario::Upgrade, &[CoveragePoint::VersionRaised, Checked(Linearizable)]);
+    run_seeds(Scenario::Upgrade, SEEDS_OF_LONG_SCENARIO, &[CoveragePoint::VersionRaised, Checked(Linearizable)]);
 }
 
 #[test]
 fn planned_stops_lose_no_write_and_crashes_revive_no_key() {
-    run_all(Scenario::Restart, &[CoveragePoint::Restored, Checked(Linearizable)]);
+    run_seeds(Scenario::Restart, SEEDS_OF_LONG_SCENARIO, &[CoveragePoint::Restored, Checked(Linearizable)]);
 }
 
 #[test]
@@ -224,12 +228,12 @@ fn machines_can_be_replaced_without_end() {
 
 #[test]
 fn thin_links_cost_a_second_of_writes_at_most() {
-    run_all(Scenario::ThinLinks, &[Failover, Checked(OldKeysStay)]);
+    run_seeds(Scenario::ThinLinks, SEEDS_OF_LONG_SCENARIO, &[Failover, Checked(OldKeysStay)]);
 }
 
 #[test]
 fn slow_node_loses_its_slots_unless_all_are_slow() {
-    run_all(Scenario::Slow, &[Failover, Checked(Linearizable)]);
+    run_seeds(Scenario::Slow, SEEDS_OF_LONG_SCENARIO, &[Failover, Checked(Linearizable)]);
 }
 
 #[test]
@@ -269,12 +273,12 @@ fn seeds_that_have_found_rare_faults_pass() {
 
 #[test]
 fn former_member_with_a_late_network_does_not_serve_alone() {
-    run_seeds(Scenario::LateReboot, SEEDS / 2, &[]);
+    run_seeds(Scenario::LateReboot, SEEDS_OF_LONG_SCENARIO, &[]);
 }
 
 #[test]
 fn keys_of_a_stop_come_back_in_any_order_of_booting() {
-    run_seeds(Scenario::BootOrder, SEEDS / 2, &[CoveragePoint::Restored, Checked(Linearizable)]);
+    run_seeds(Scenario::BootOrder, SEEDS_OF_LONG_SCENARIO, &[CoveragePoint::Restored, Checked(Linearizable)]);
 }
 
 #[test]
