@@ -58,10 +58,14 @@ impl Cluster {
                 let index = cluster.routing(at).put_peer(cluster.peer(other, buses[other]));
                 assert_eq!(index, Some(cluster.peer_index(at, other)));
             }
-            cluster.routing(at).set_clustered(true);
         }
         for slot in 0..SLOTS {
             cluster.assign_slot(slot, cluster.initial_owner(slot));
+        }
+
+        // A node that still owned all slots would conclude that its peers have left.
+        for at in 0..count {
+            cluster.routing(at).set_clustered(true);
         }
         cluster
     }
