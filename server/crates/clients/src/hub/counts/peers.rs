@@ -16,6 +16,10 @@ pub(super) const FULL_PEERS_MAX: usize = 4;
 /// The memory that each node with subscribers adds to a name.
 const PEER_BYTES: usize = size_of::<(u16, u32)>();
 
+/// Bound the work that the patterns of other nodes' clients add to a PUBLISH.
+const GLOBS_PER_MESSAGE_MAX: usize = 16;
+const GLOB_LEN_MAX: usize = 256;
+
 /// The counts of all other nodes. They share one table, so that a PUBLISH needs one lookup.
 #[derive(Debug, Default)]
 pub struct PeerCounts {
@@ -28,11 +32,19 @@ pub struct PeerCounts {
 /// The counts of one kind.
 #[derive(Debug, Default)]
 struct Table {
-    /// Peers' indexes with their counts. The hash is seeded, but not SipHash: each PUBLISH computes it, and the
-    /// table's bound limits the harm of collisions.
-    names: HashMap<Box<[u8]>, Vec<(u16, u32)>>,
+    /// The hash is seeded, but not SipHash: each PUBLISH computes it, and the table's bound limits the harm of
+    /// collisions.
+    names: HashMap<Box<[u8]>, Entry>,
     /// Bound: [`FULL_PEERS_MAX`] times [`announced_bytes_max`], and one name.
     bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    /// Peers' indexes with their counts.
+    peers: Vec<(u16, u32)>,
+    /// The length of a pattern's text before its first wildcard or escape.
+    literal_len: usize,
 }
 
 impl PeerCounts {
@@ -45,8 +57,7 @@ impl PeerCounts {
         }
 
         let [channels, patterns, _] = &*self.tables.read();
-        let matching = patterns.names.iter().filter(|(pattern, _)| glob::matches(pattern, channel, false));
-        channels.get(channel) + matching.map(|(_, peers)| total(peers)).sum::<usize>()
+        channels.get(channel) + patterns.sum_of_matching(channel)
     }
 
     /// The subscribers of a shard channel.
@@ -92,13 +103,33 @@ impl PeerCounts {
 
 impl Table {
     fn get(&self, name: &[u8]) -> usize {
-        self.names.get(name).map_or(0, |peers| total(peers))
+        self.names.get(name).map_or(0, |entry| total(&entry.peers))
+    }
+
+    fn sum_of_matching(&self, channel: &[u8]) -> usize {
+        let mut globs = 0;
+        let mut matches = |pattern: &[u8], literal_len| {
+            let (literal, rest) = pattern.split_at(literal_len);
+            if channel.is_empty() || !channel.starts_with(literal) {
+                return false;
+            }
+            if rest == b"*" {
+                return true;
+            }
+
+            globs += 1;
+            let is_cheap = globs <= GLOBS_PER_MESSAGE_MAX && pattern.len().max(channel.len()) <= GLOB_LEN_MAX;
+            is_cheap && glob::matches(pattern, channel, false)
+        };
+
+        let matching = self.names.iter().filter(|(pattern, entry)| matches(pattern, entry.literal_len));
+        matching.map(|(_, entry)| total(&entry.peers)).sum()
     }
 
     fn set(&mut self, peer: u16, Count { kind, subscribers, name }: Count<'_>) {
         let has_room = self.bytes < FULL_PEERS_MAX * announced_bytes_max(kind);
-        let (name, mut peers) = self.names.remove_entry(name).unwrap_or_else(|| (name.into(), Vec::new()));
-        self.bytes -= bytes_of(&name, &peers);
+        let mut peers = self.names.remove(name).unwrap_or_default().peers;
+        self.bytes -= bytes_of(name, &peers);
 
         let was_counted = peers.iter().any(|&(other, _)| other == peer);
         peers.retain(|&(other, _)| other != peer);
@@ -106,15 +137,16 @@ impl Table {
             peers.push((peer, subscribers));
         }
 
-        self.bytes += bytes_of(&name, &peers);
+        self.bytes += bytes_of(name, &peers);
         if !peers.is_empty() {
-            self.names.insert(name, peers);
+            let literal_len = name.iter().take_while(|byte| !b"*?[\\".contains(byte)).count();
+            self.names.insert(name.into(), Entry { peers, literal_len });
         }
     }
 
     fn remove_peer(&mut self, peer: u16) {
         self.bytes = 0;
-        self.names.retain(|name, peers| {
+        self.names.retain(|name, Entry { peers, .. }| {
             peers.retain(|&(other, _)| other != peer);
             self.bytes += bytes_of(name, peers);
             !peers.is_empty()

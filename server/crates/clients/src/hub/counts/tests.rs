@@ -63,9 +63,11 @@ impl Pair {
     }
 }
 
-/// A pattern that takes a client's whole share, and matches only itself.
+/// A pattern that takes a client's whole share, and matches itself.
 fn long_pattern(letter: u8) -> Vec<u8> {
-    vec![letter; announced_bytes_max(Pattern) / 4 - ENTRY_BYTES]
+    let mut pattern = vec![letter; announced_bytes_max(Pattern) / 4 - ENTRY_BYTES - 1];
+    pattern.push(b'*');
+    pattern
 }
 
 #[test]
@@ -168,4 +170,19 @@ fn full_table_takes_no_new_name_but_follows_its_counts() {
 
     counts.remove_peer(b'a'.into());
     assert_eq!(set(b'z', 2), 2);
+}
+
+#[test]
+fn message_is_tried_against_all_prefixes_but_only_few_other_patterns() {
+    let pair = Pair::connected();
+    let channel = "n".repeat(40);
+    for len in 0..30 {
+        for rest in ["*", "?*", "x?*"] {
+            let _unsubscribe = pair.subscribe(Pattern, format!("{}{rest}", &channel[..len]).into());
+            pair.deliver();
+        }
+    }
+
+    assert_eq!(pair.peer.of_channel(channel.as_bytes()), 30 + 16);
+    assert_eq!(pair.peer.of_channel(channel.repeat(10).as_bytes()), 30);
 }
