@@ -121,6 +121,22 @@ fn start_of_redisson_keeps_a_second_node_waiting_also_after_a_restart() {
 }
 
 #[test]
+fn start_of_redisson_counts_also_if_its_user_may_not_read_the_keys() {
+    let mut cluster = ClusterProcess::start(1, &[]);
+    let mut client = cluster.nodes[0].connect_raw();
+    client.assert_reply("ACL SETUSER shop on >word ~shop:* +@all|AUTH shop word", "+OK|+OK|");
+
+    assert_says(&client.query_text(PROBE), &["NOPERM"]);
+    assert_says(&doctor(&cluster.nodes[0]), &["Not yet", BATCH_SIZE]);
+
+    client.assert_reply("CONFIG RESETSTAT", "+OK|");
+    cluster.add();
+    cluster.wait_settled(2);
+    assert_says(&client.query_text(PROBE), &["CROSSSLOT"]);
+    assert_says(&client.query_text("EVAL return 2 test1 test2"), &["NOPERM"]);
+}
+
+#[test]
 fn node_with_redis_configuration_says_what_keeps_other_nodes_out() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("redis.conf");

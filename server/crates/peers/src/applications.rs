@@ -147,6 +147,12 @@ impl Application {
         APPLICATIONS.iter().find(|it| it.evidence == Evidence::Risk && (it.signature)(call))
     }
 
+    /// Returns the application that has sent a call to learn whether it talks to a cluster.
+    #[must_use]
+    pub fn of_probe(call: &Call<'_>) -> Option<&'static Self> {
+        APPLICATIONS.iter().find(|it| it.evidence == Evidence::Probe && (it.signature)(call))
+    }
+
     pub(crate) fn by_id(id: &str) -> Option<&'static Self> {
         APPLICATIONS.iter().find(|it| it.id == id)
     }

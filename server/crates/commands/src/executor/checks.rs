@@ -6,7 +6,7 @@ use rondache_node::session::{
     Session,
     transaction::{Transaction, end},
 };
-use rondache_peers::obstacles::ObstacleCause;
+use rondache_peers::{applications, obstacles::ObstacleCause};
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags},
     slot::Database,
@@ -22,6 +22,7 @@ use super::{
     blocking,
     execute::{Executor, Outcome, PreparedCommand},
     place::changes_session,
+    redirect::CROSS_SLOT,
 };
 use crate::handlers::{
     acl::write_to_audit_log, connection, ctx::Command, resolve_subcommand, scripting, sentinel, server::debug,
@@ -243,6 +244,11 @@ impl Executor<'_, '_> {
         if let Some(user) = session.login.user.as_ref().filter(|_| session.login.is_restricted && !is_open)
             && let Err(denial) = user.check(&call)
         {
+            let is_script = call.spec().flags.contains(Flags::RUNS_COMMANDS);
+            if is_script && self.node.record_denied_probe(session, &applications::Call::of_script(args)) {
+                return Err(CommandError::coded(CROSS_SLOT));
+            }
+
             let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
             return Err(self.node.deny(&session.client, user, &call, denial, context));
         }

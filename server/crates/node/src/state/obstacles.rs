@@ -46,6 +46,18 @@ impl Node {
         }
     }
 
+    /// Records a library's probe for a cluster that its user may not send. Returns whether it must get the cluster's
+    /// refusal: from any other error the library concludes that this is a single server.
+    #[cold]
+    pub fn record_denied_probe(&self, session: &Session, call: &Call<'_>) -> bool {
+        let Some(application) = Application::of_probe(call).filter(|_| !self.is_whole(session.db)) else {
+            return false;
+        };
+
+        self.record_sighting(session, session.db, "a script", ObstacleCause::SeveralSlots, Some(application));
+        !self.cluster.routing.is_alone()
+    }
+
     /// Puts the remedy of the call's application into the cluster's refusal, if the application is known.
     #[cold]
     pub fn explain_refusal(&self, refusal: CommandError, call: &Call<'_>) -> CommandError {
