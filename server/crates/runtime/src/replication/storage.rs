@@ -47,6 +47,8 @@ pub struct NodeStorage {
     must_invalidate_clients: bool,
     /// When [`NodeStorage::maintain_change_lists`] was last called, by the boot clock.
     last_upkeep_ms: u64,
+    /// The same moment as Unix time.
+    last_upkeep_unix_ms: u64,
     /// Since when the cluster has been healthy, by the boot clock.
     healthy_since_ms: u64,
     /// Changes before this time are dropped from the change lists.
@@ -76,6 +78,7 @@ impl NodeStorage {
             has_new_routes: false,
             must_invalidate_clients: false,
             last_upkeep_ms: 0,
+            last_upkeep_unix_ms: 0,
             healthy_since_ms: 0,
             kept_from_ms: 0,
             deferred_orders: BTreeMap::new(),
@@ -232,14 +235,19 @@ impl NodeStorage {
     pub(crate) fn maintain_change_lists(&mut self, is_stable: bool) {
         let (node, now_ms) = (&self.replication.node, clock::boot_ms());
         let pause_ms = if node.activity.is_idle() { IDLE_ROUND_MS } else { 0 };
-        // Restart the healthy period also after a long gap between calls: the process was frozen, so `is_stable` may be
-        // outdated.
-        if !is_stable || now_ms > self.last_upkeep_ms + pause_ms + CHANGE_LIST_RETENTION_MS {
+        let unix_ms = (self.now_ms)();
+
+        // After a freeze `is_stable` may be outdated. After a step of the clock the replicas' lag may seem too small.
+        let was_frozen = now_ms > self.last_upkeep_ms + pause_ms + CHANGE_LIST_RETENTION_MS;
+        let was_clock_set_back = unix_ms < self.last_upkeep_unix_ms;
+        if !is_stable || was_frozen || was_clock_set_back {
             self.healthy_since_ms = now_ms;
         }
         self.last_upkeep_ms = now_ms;
+        self.last_upkeep_unix_ms = unix_ms;
+
         if now_ms >= self.healthy_since_ms + STABLE_BEFORE_TRIM_MS {
-            let lag_ms = self.replication.lag((self.now_ms)()).ms;
+            let lag_ms = self.replication.lag(unix_ms).ms;
             self.kept_from_ms = now_ms.saturating_sub(lag_ms + CHANGE_LIST_RETENTION_MS).max(self.kept_from_ms);
         }
         let settings = node.settings.load();

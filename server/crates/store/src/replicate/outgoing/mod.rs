@@ -555,7 +555,7 @@ impl Outgoing {
         Poll::Pending
     }
 
-    /// How much the replica lags behind.
+    /// How much the replica lags behind. After the clock was set back, a waiting record counts as old, not as new.
     #[must_use]
     pub fn lag(&self, now_ms: u64) -> StreamLag {
         let buffer = self.buffer.lock();
@@ -566,7 +566,7 @@ impl Outgoing {
         StreamLag {
             records: buffer.records - buffer.records_acked,
             bytes: buffer.unacked_bytes + buffer.open.len(),
-            ms: began_ms.map_or(0, |began_ms| now_ms.saturating_sub(began_ms)),
+            ms: began_ms.map_or(0, |began_ms| now_ms.abs_diff(began_ms)),
         }
     }
 }
