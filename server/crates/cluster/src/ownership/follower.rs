@@ -23,7 +23,18 @@ impl Step<'_> {
         let known = &*self.row;
         let may_be_handoff = row.claim == known.claim && epoch_counter(row.epoch) > epoch_counter(known.epoch);
         let is_claim = row.claim.firm == known.claim.firm && !may_be_handoff;
-        is_claim && row.owner != known.owner && known.owner != self.context.me && self.context.is_alive(&known.owner)
+
+        let owner = self.owner_replaced_by(row);
+        is_claim && row.owner != owner && owner != self.context.me && self.context.is_alive(&owner)
+    }
+
+    /// The node whose data `row` would replace. A node that starts a slot empty, although it was to get it by a
+    /// handoff, has missed that handoff: the keys are still at the former owner.
+    pub(super) fn owner_replaced_by(&self, row: &Row) -> Identity {
+        let known = &*self.row;
+        let begins_empty = row.claim.is_empty && !known.claim.is_empty;
+        let has_missed_handoff = begins_empty && known.version == 0 && row.owner == known.owner;
+        known.replicas.first().copied().filter(|_| has_missed_handoff).unwrap_or(known.owner)
     }
 
     /// Keeps a slot from starting empty while this node still has its keys. If `row` is such an empty start, and no

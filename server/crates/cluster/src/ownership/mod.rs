@@ -477,7 +477,9 @@ impl Step<'_> {
                 self.await_changes_after_freeze(from);
             }
             self.on_row_as_owner(row);
-        } else if supersedes(&row, self.row) && (from == self.row.owner || !self.is_takeover_from_live_owner(&row)) {
+        } else if supersedes(&row, self.row)
+            && (from == self.owner_replaced_by(&row) || !self.is_takeover_from_live_owner(&row))
+        {
             if let Some(start) = self.takeover_instead_of_empty_claim(&row) {
                 self.fail_over(Vec::new(), start);
                 self.on_row_as_owner(row);
