@@ -16,6 +16,7 @@ mod frameworks;
 mod growing;
 mod harmless;
 mod leaving;
+mod libraries;
 mod memory;
 mod operators;
 mod rebalancing;

@@ -241,8 +241,8 @@ fn script_runs_every_ignored_test() {
     let mut places = Vec::new();
     for source in sources() {
         // Ignored tests of real clusters must run in `.ci/run`. Only those of `upgrade.rs`, which need a second
-        // build, and the longest faults may be left to `.ci/nightly`.
-        let is_nightly = ["/upgrade.rs", "/ailing/long.rs"].iter().any(|file| source.path.ends_with(file));
+        // build, and those that take minutes may be left to `.ci/nightly`.
+        let is_nightly = ["/upgrade.rs", "/long.rs"].iter().any(|file| source.path.ends_with(file));
         let may_wait = !source.path.starts_with("cluster-tests/tests/") || is_nightly;
         for ((number, line), next) in source.lines().zip(source.text.lines().skip(1)) {
             let line = line.trim();
