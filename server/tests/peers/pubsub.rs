@@ -123,6 +123,17 @@ fn publish_counts_the_subscribers_of_all_nodes_until_they_disconnect() {
 }
 
 #[test]
+fn subscription_beyond_the_limit_is_counted_once_the_others_have_ended() {
+    let cluster = Cluster::start(2);
+    let patterns = Vec::from_iter((0..100).map(|number| format!("{number}:*"))).join(" ");
+    let mut listener = cluster.connect(1);
+
+    listener.send(&format!("PSUBSCRIBE {patterns} news*|PUNSUBSCRIBE {patterns}"));
+
+    wait_for_count(&mut cluster.connect(0), "PUBLISH news m", 1);
+}
+
+#[test]
 fn subscription_is_not_counted_once_its_end_is_confirmed() {
     let cluster = Cluster::start(2);
     let mut publisher = cluster.connect(0);

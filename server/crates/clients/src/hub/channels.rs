@@ -126,7 +126,24 @@ impl Channels {
     pub fn unsubscribe(&self, client_id: u64, own: &mut Subscriptions, kind: SubscriptionKind, name: &[u8]) -> bool {
         let Some(ticket) = own.names[kind as usize].remove(name) else { return false };
         self.remove(client_id, kind, name);
-        self.withdraw(&mut own.share, kind, name, ticket)
+
+        let was_half_free = own.share.is_half_free(kind);
+        let is_counted = self.withdraw(&mut own.share, kind, name, ticket);
+        if !was_half_free && own.share.is_half_free(kind) {
+            self.announce_overflow(own, kind);
+        }
+        is_counted
+    }
+
+    /// Announces the subscriptions for which the client's share had no room. It visits all, so it must run rarely.
+    fn announce_overflow(&self, own: &mut Subscriptions, kind: SubscriptionKind) {
+        let Some(announcements) = &self.announcements else { return };
+        for (name, ticket) in own.names[kind as usize].iter_mut().filter(|(_, ticket)| ticket.is_none()) {
+            *ticket = announcements.add(&mut own.share, kind, name);
+            if ticket.is_none() {
+                break;
+            }
+        }
     }
 
     /// Removes all subscriptions of a client. Returns whether other nodes still count any of them.

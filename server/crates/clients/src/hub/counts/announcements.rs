@@ -39,6 +39,12 @@ pub(crate) struct Ticket(u64);
 #[derive(Debug, Default)]
 pub(crate) struct ClientShare([usize; 3]);
 
+impl ClientShare {
+    pub(crate) fn is_half_free(&self, kind: SubscriptionKind) -> bool {
+        self.0[kind as usize] <= announced_bytes_max(kind) / CLIENT_SHARES / 2
+    }
+}
+
 /// The counts that this node sends to the others.
 #[derive(Debug, Default)]
 pub struct Announcements {
@@ -92,7 +98,7 @@ struct Link {
 }
 
 impl Announcements {
-    /// Registers a new subscription. Returns `None` if it exceeds its client's share, and will never be announced.
+    /// Registers a new subscription. Returns `None` if it exceeds its client's share.
     pub(crate) fn add(&self, share: &mut ClientShare, kind: SubscriptionKind, name: &[u8]) -> Option<Ticket> {
         let used_bytes = &mut share.0[kind as usize];
         if *used_bytes + entry_bytes(name) > announced_bytes_max(kind) / CLIENT_SHARES {
