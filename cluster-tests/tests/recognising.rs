@@ -117,7 +117,7 @@ fn start_of_redisson_keeps_a_second_node_waiting_also_after_a_restart() {
     cluster.add().wait_until("says why it waits", |node| node.log().contains(BATCH_SIZE));
     programs::run(Command::new(binary()).args(["admit", "--node", &cluster.nodes[0].addr().to_string()]), b"");
     cluster.wait_settled(2);
-    assert_says(&doctor(&cluster.nodes[1]), &["Redisson", "restart the application"]);
+    assert_says(&doctor(&cluster.nodes[1]), &["Redisson", "restart the application", "CONFIG RESETSTAT"]);
 }
 
 #[test]

@@ -325,12 +325,18 @@ impl ObstacleGroup {
     }
 
     fn report_as_problem(&mut self) {
-        let (db, now_ms) = (self.db, clock::boot_ms());
+        let db = self.db;
+        let now_ms = clock::boot_ms();
+        // A refused call renews its report. A probe is never repeated, but its harm lasts.
+        let until_ms = if self.evidence() == Evidence::Probe {
+            u64::MAX
+        } else {
+            now_ms + ONE_TIME_PROBLEM_TTL.as_millis() as u64
+        };
+
         if self.cause == Some(ObstacleCause::Isolation) {
             tracing::warn!("in database {db} the cluster isolates {} only within each slot", self.format_commands());
-        } else if std::mem::replace(&mut self.reported_until_ms, now_ms + ONE_TIME_PROBLEM_TTL.as_millis() as u64)
-            <= now_ms
-        {
+        } else if std::mem::replace(&mut self.reported_until_ms, until_ms) <= now_ms {
             let Problem { what, remedy, .. } = self.problem();
             tracing::warn!("{what}; {remedy}");
         }
@@ -339,6 +345,9 @@ impl ObstacleGroup {
     /// The report of a cluster's member.
     fn problem(&self) -> Problem {
         let remedy = match (self.application(), self.cause) {
+            (Some(application), _) if application.evidence == Evidence::Probe => {
+                &format!("{}. Then send CONFIG RESETSTAT to this node", application.remedy(self.whole_db))
+            }
             (Some(application), _) => &application.remedy(self.whole_db),
             (None, Some(_)) => CHANGE_APPLICATION_REMEDY,
             (None, None) => {
