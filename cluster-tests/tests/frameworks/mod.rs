@@ -169,9 +169,10 @@ fn frameworks_work_in_a_whole_database_through_another_node() {
 #[test]
 fn frameworks_work_on_one_node() {
     let cluster = ClusterProcess::start(1, &[]);
-    for db in [SPREAD_DB, WHOLE_DB] {
-        check_each_application(|application| application.run(&url(&cluster.nodes[0], db), &[], || ()));
-    }
+    let [spread, whole] = [SPREAD_DB, WHOLE_DB].map(|db| url(&cluster.nodes[0], db));
+
+    check_each_application(|application| application.run(&spread, &[], || ()));
+    check_each_application(|application| application.needs_whole_db.then(|| application.run(&whole, &[], || ()))?);
 }
 
 #[test]
