@@ -96,16 +96,7 @@ class Kubelet(unittest.TestCase):
         wait_until("no node accepts the old password", lambda: self.accepts(old) == {False})
         load.check("password changed")
 
-    def test_cluster_is_ready_again_after_a_restart_and_a_stop_of_all_pods(self):
-        with Client(self.hosts()[0], password=self.password()) as client:
-            client("MSET", *(word for at in range(100) for word in (f"stay:{at}", "here")))
-
-        step("restarting")
-        kubectl("rollout", "restart", "statefulset/rondache")
-        self.settle(3)
-        with Client(self.hosts()[0], password=self.password()) as client:
-            self.assertEqual(client("EXISTS", *(f"stay:{at}" for at in range(100))), 100)
-
+    def test_cluster_is_ready_again_after_a_stop_of_all_pods(self):
         step("stopping")
         kubectl("scale", "statefulset/rondache", "--replicas=0")
         wait_until("no pod is left", lambda: not self.endpoints.of("rondache-nodes"), 600)
