@@ -21,8 +21,7 @@ use rondache_request::{
 use super::{
     blocking,
     execute::{Executor, Outcome, PreparedCommand},
-    place::changes_session,
-    redirect::CROSS_SLOT,
+    place::{CROSS_SLOT, changes_session},
 };
 use crate::handlers::{
     acl::write_to_audit_log, connection, ctx::Command, resolve_subcommand, scripting, sentinel, server::debug,
@@ -246,7 +245,7 @@ impl Executor<'_, '_> {
         {
             let is_script = call.spec().flags.contains(Flags::RUNS_COMMANDS);
             if is_script && self.node.record_denied_probe(session, &applications::Call::of_script(args)) {
-                return Err(CommandError::coded(CROSS_SLOT));
+                return Err(CROSS_SLOT);
             }
 
             let context = if session.transaction.is_some() { Context::Multi } else { Context::TopLevel };
