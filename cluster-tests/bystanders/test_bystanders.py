@@ -133,7 +133,9 @@ class BackgroundWork(Case):
             lambda key, value: [["MULTI"], ("APPEND", key, value), ["EXEC"]],
             lambda key, value: [("EVAL", "return redis.call('APPEND', KEYS[1], ARGV[1])", 1, key, value)],
         ]
-        (owner,) = self.start(1, "--maxmemory 64mb --replicas 0", launcher=lambda: self.container(100))
+        # With a core of its own the compactor can keep up, and then no write has to wait.
+        on_one_core = ["taskset", "--cpu-list", str(min(os.sched_getaffinity(0)))]
+        (owner,) = self.start(1, "--maxmemory 64mb --replicas 0", launcher=lambda: [*self.container(100), *on_one_core])
         self.cluster.flags = ["--weight", "0", "--replicas", "0"]
 
         for entry in self.cluster.add():
