@@ -19,7 +19,7 @@ const EXAMINED_BYTES_MAX: usize = 1024;
 /// In a remedy, stands for the number of a whole database.
 const WHOLE_DB: &str = "<db>";
 
-/// What one call says about the harm.
+/// How a cluster treats a recognised call, and whether the application notices the harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
     /// A cluster refuses the call, and the application visibly fails.
@@ -162,7 +162,7 @@ impl Application {
         format!("This looks like {}: in a cluster {}", self.name, self.harm)
     }
 
-    /// What to change. `whole_db` is a whole database of this cluster, if it has one.
+    /// The remedy for the operator. `whole_db` is a whole database of this cluster, if it has one.
     pub(crate) fn remedy(&self, whole_db: Option<usize>) -> String {
         match whole_db {
             Some(db) => self.remedy.replace(WHOLE_DB, &db.to_string()),

@@ -49,7 +49,7 @@ pub(crate) fn judge(settings: &Settings) -> (Verdict, Vec<Problem>) {
     (if is_bus_local(settings) { Verdict::OnThisMachine } else { Verdict::Yes }, Vec::new())
 }
 
-/// What must change at this node before another one can join, in the order in which to change it.
+/// The problems in the settings that keep other nodes from joining. The operator should fix them in this order.
 pub fn needed_changes(settings: &Settings) -> impl Iterator<Item = Problem> {
     barriers(settings).map(|(_, problem)| problem)
 }
