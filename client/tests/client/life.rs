@@ -64,16 +64,23 @@ async fn a_lazy_clients_first_calls_wait_for_the_topology() {
 #[tokio::test]
 async fn nodes_that_all_refuse_cost_a_call_next_to_nothing() {
     let client = lazy_client(&free_addresses::<3>());
-    let started = Instant::now();
     client.get::<Option<String>>("k").await.expect_err("there is no node");
     let numbers: Table<u32, u32> =
         Cache::new(client.clone()).table("number", TEST_TIMEOUT).loader(|number| async move { Ok(number) });
+
+    // A paused clock moves only when all tasks wait, however slow the machine is.
+    tokio::time::pause();
+    let mut waits = 0;
     for number in 0..1000 {
+        let before = tokio::time::Instant::now();
         client.set(number, "v").await.expect_err("there is no node");
         assert_eq!(numbers.get(&number).await.expect("the origin is up"), number);
+        waits += u32::from(!before.elapsed().is_zero());
     }
-    // If each call connected to the nodes or waited for a timeout, this would take a thousand times as long.
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+
+    let families = client.metrics().nodes.into_iter().flat_map(|node| node.families);
+    let attempts: u64 = families.filter(|family| family.family == "string").map(|family| family.requests()).sum();
+    assert_eq!((waits, attempts), (0, 0));
 }
 
 #[tokio::test]

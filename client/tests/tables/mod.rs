@@ -3,6 +3,7 @@
 
 mod connections;
 mod deployment;
+mod incidents;
 mod proxy;
 mod races;
 

@@ -16,6 +16,8 @@ use tokio::{
 pub(super) enum ProxyAction {
     Pass,
     Delay(Duration),
+    /// The connection stands still until the traffic rule decides otherwise for these bytes.
+    Hold,
     Cut,
     /// The sender's connection is closed at once, and the bytes are delivered after this time.
     Late(Duration),
@@ -65,9 +67,19 @@ async fn relay(mut client: TcpStream, target: String, judge: TrafficRule) -> std
             len = client.read(&mut request) => (&request[..len?], &mut client, &mut node),
             len = node.read(&mut reply) => (&reply[..len?], &mut node, &mut client),
         };
-        let fate = if bytes.is_empty() { ProxyAction::Cut } else { judge.lock()(&String::from_utf8_lossy(bytes)) };
+        if bytes.is_empty() {
+            return Ok(());
+        }
+
+        let decide = || judge.lock()(&String::from_utf8_lossy(bytes));
+        let mut fate = decide();
+        while matches!(fate, ProxyAction::Hold) {
+            sleep(Duration::from_millis(2)).await;
+            fate = decide();
+        }
+
         match fate {
-            ProxyAction::Pass => {}
+            ProxyAction::Pass | ProxyAction::Hold => {}
             ProxyAction::Delay(delay) => sleep(delay).await,
             ProxyAction::Cut => return Ok(()),
             ProxyAction::Late(delay) => {

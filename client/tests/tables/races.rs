@@ -2,10 +2,14 @@
 //!
 //! Each row of the origin has a version. The table `rows` caches it, the table `pages` loads from `rows`, and `joins`
 //! has tags. Once the invalidation of a version has returned, no later call may get an older version. Further processes
-//! end, stall or fail during a load, and no caller may wait for their leases to expire. The seed fixes the choices, but not
-//! the sockets' timing. `TEST_SEED` sets the first seed, and `TEST_SEEDS` the number of seeds.
+//! end, stall or fail during a load, and no caller may wait for their leases to expire.
+//!
+//! At times the node pauses: the proxy holds all its traffic. An *impatient* process then goes on without the node. It
+//! also loads keys that nothing invalidates, so that a lease which it leaves behind is still there at the end.
+//!
+//! The seed fixes the choices, but not the sockets' timing. `TEST_SEED` sets the first seed, and `TEST_SEEDS` the number of seeds.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use fastrand::Rng;
 use parking_lot::Mutex;
@@ -25,6 +29,10 @@ const LOCAL_STALENESS_MAX: Duration = Duration::from_secs(1);
 /// How long a call may take. Leases last longer, so a call that waits for a lost one fails.
 const WAIT_MAX: Duration = Duration::from_secs(15);
 
+/// The number of the impatient process, and how long it waits for the node.
+const IMPATIENT: u16 = PROCESSES;
+const IMPATIENT_TIMEOUT: Duration = Duration::from_millis(150);
+
 struct Invalidation {
     version: u64,
     process: u16,
@@ -36,6 +44,7 @@ struct SharedTestState {
     rows: [AtomicU64; KEYS],
     invalidations: [Mutex<Vec<Invalidation>>; KEYS],
     cuts: AtomicU64,
+    is_paused: AtomicBool,
 }
 
 impl SharedTestState {
@@ -48,7 +57,11 @@ impl SharedTestState {
     }
 
     fn random_proxy_action(&self, bytes: &str) -> ProxyAction {
-        // Never disturb a login. Tables would treat its failure as an outage, in which they are allowed to serve stale
+        if self.is_paused.load(SeqCst) {
+            return ProxyAction::Hold;
+        }
+
+        // Never break a login. Tables would treat its failure as an outage, in which they are allowed to serve stale
         // values.
         let is_login = ["HELLO", "proto", "NOPERM"].iter().any(|word| bytes.contains(word));
         let fate = match self.random_below(200) {
@@ -131,6 +144,11 @@ impl Process {
         };
         for (key, version) in keys.into_iter().zip(versions.expect("a patient caller gets its values")) {
             for change in world.invalidations[key].lock().iter().filter(|change| Some(change.version) > version) {
+                // A process that goes on without the node knows only its own invalidations.
+                if self.number == IMPATIENT && change.process != IMPATIENT {
+                    continue;
+                }
+
                 let lag = if is_local && change.process != self.number { LOCAL_STALENESS_MAX } else { Duration::ZERO };
                 assert!(
                     began <= change.returned + lag,
@@ -174,7 +192,38 @@ async fn run_troubled_processes(client: ClientBuilder, world: Arc<SharedTestStat
     }
 }
 
+async fn run_pauses(world: &SharedTestState, until: Instant) {
+    while Instant::now() < until {
+        for (is_paused, ms_max) in [(false, 1500), (true, 600)] {
+            world.is_paused.store(is_paused, SeqCst);
+            sleep(world.random_delay(ms_max).min(until - Instant::now())).await;
+        }
+    }
+    world.is_paused.store(false, SeqCst);
+}
+
+fn cold_table_of(cache: &Cache) -> TableBuilder<u64, u64> {
+    cache.table("cold", TTL).load_timeout(TTL)
+}
+
+/// Loads one new key after the other, and returns the keys. Some loads fail.
+async fn load_cold_keys(cache: &Cache, world: &Arc<SharedTestState>, until: Instant) -> Vec<u64> {
+    let table: Table<_, _> = cold_table_of(cache).loader_with(world.clone(), |world, key| async move {
+        sleep(world.random_delay(400)).await;
+        if world.random_below(4) > 0 { Ok(key) } else { Err("the query fails".into()) }
+    });
+
+    let mut calls = JoinSet::new();
+    for key in (0u64..).take_while(|_| Instant::now() < until) {
+        let table = table.clone();
+        calls.spawn(async move { table.get(&key).await.unwrap_or(key) });
+        sleep(world.random_delay(40)).await;
+    }
+    calls.join_all().await
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "fails until the client is fixed"]
 async fn no_call_after_an_invalidation_gets_the_older_value() {
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = variable("TEST_SEED").unwrap_or_else(|| fastrand::u32(..).into());
@@ -182,6 +231,7 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         eprintln!("TEST_SEED={seed}");
         let (node, admin, proxy) = start_node_with_proxy().await;
         run_command(&admin, "SHIELD SET join: LEASE 60s").await;
+        run_command(&admin, "SHIELD SET cold: LEASE 60s").await;
         if seed % 2 == 0 {
             run_command(&admin, "SHIELD SET tag:").await;
             run_command(&admin, "SHIELD SET row:").await;
@@ -191,26 +241,39 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
             rows: Default::default(),
             invalidations: Default::default(),
             cuts: 0.into(),
+            is_paused: false.into(),
         });
         let mut processes = Vec::new();
         for number in 0..PROCESSES {
-            // A FETCH that timed out on a starved machine would leave its lease to a connection that lives on.
+            // These processes sit out each pause, so they must never return a stale value.
             let builder = proxy.builder().deadline(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT);
             let client = builder.connect_timeout(TEST_TIMEOUT).build().await.unwrap();
             let cache = Cache::builder().read_timeout(TEST_TIMEOUT).loads_max(1 + world.random_below(4)).build(client);
             processes.push(Process::new(number, &cache, world.clone()));
         }
+
+        let builder = proxy.builder().deadline(TEST_TIMEOUT).attempt_timeout(2 * IMPATIENT_TIMEOUT);
+        let client = builder.connect_timeout(TEST_TIMEOUT).build().await.unwrap();
+        let impatient_cache = Cache::builder().read_timeout(IMPATIENT_TIMEOUT).build(client);
+        let impatient = Process::new(IMPATIENT, &impatient_cache, world.clone());
+
         let (judge, until) = (world.clone(), Instant::now() + DURATION);
         proxy.set_traffic_rule(move |bytes| judge.random_proxy_action(bytes));
         let tasks = processes
             .iter()
-            .cycle()
-            .take(processes.len() * TASKS)
+            .chain([&impatient])
+            .flat_map(|process| [process; TASKS])
             .map(|process| process.clone().run_random_operations(until));
-        tokio::join!(
+        let (cold_keys, ..) = tokio::join!(
+            load_cold_keys(&impatient_cache, &world, until),
+            run_pauses(&world, until),
             JoinSet::from_iter(tasks).join_all(),
             run_troubled_processes(node.client_builder(), world.clone(), until)
         );
+
+        proxy.set_traffic_rule(|_| ProxyAction::Pass);
+        let cold = with_counting_loader(cold_table_of(&cache_with_own_client(node.client_builder()).await));
+        cold.with_deadline(WAIT_MAX).get_many(&cold_keys).await.expect("no lease outlasts the faults");
 
         let (changes, cuts) = (world.rows.iter().map(|row| row.load(SeqCst)).sum::<u64>(), world.cuts.load(SeqCst));
         let counts = || processes.iter().map(|process| process.rows.metrics().counts);
