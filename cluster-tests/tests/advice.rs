@@ -221,6 +221,54 @@ fn advised_commands_work_as_printed() {
 }
 
 #[test]
+fn rules_that_do_not_suit_their_clients_are_named_through_any_node() {
+    let operator = Operator::new();
+    let first = &mut operator.start_node(0);
+    first.wait_ready();
+    let mut link = operator.connect();
+    for rule in ["cold: LEASE 60s", "atomic: STALE 5m LEASE 200ms", "twice: STALE 5m LEASE 500ms"] {
+        call::<()>(&mut link, &format!("SHIELD SET {rule}"));
+    }
+
+    let mut second = operator.start_node(1);
+    second.wait_ready();
+    programs::run(&mut operator.tool("status --wait"), b"");
+
+    // Twenty callers of one connection miss a key, and load it.
+    let mut callers = redis::pipe();
+    (0..20).for_each(|_| _ = callers.get("cold:1"));
+    (0..20).for_each(|_| _ = callers.set("cold:1", "v"));
+    callers.exec(&mut link).expect("no error");
+
+    for addr in [first.addr(), second.addr()] {
+        let line = format!("rondache advise --node {addr} --password-file 'the password'");
+        let text = String::from_utf8_lossy(&programs::run(&mut operator.shell(&line), b"").stdout).into_owned();
+        assert!(text.contains("missing keys of 'cold:'") && !text.contains("take longer than"), "{text}");
+    }
+
+    // A transaction never gets a lease. The other reader gets leases, and loads nothing.
+    for (prefix, is_atomic) in [("atomic:", true), ("twice:", false)] {
+        let finding = format!("the rule '{prefix}' has served stale");
+        let key = format!("{prefix}1");
+        let mut reads = redis::pipe();
+        if is_atomic {
+            reads.atomic();
+        }
+        (0..10).for_each(|_| _ = reads.get(&key));
+
+        first.wait_until(&finding, |_| {
+            // Just after the join a value is in doubt, and expires without becoming stale.
+            let values: Vec<Option<String>> = reads.query(&mut link).expect("no error");
+            if values.iter().all(Option::is_none) {
+                call::<()>(&mut link, &format!("SET {key} old PX 1"));
+            }
+            operator.read("doctor").contains(&finding)
+        });
+        operator.mend(first, "doctor", &finding);
+    }
+}
+
+#[test]
 fn writes_are_neither_hits_nor_misses() {
     let node = NodeProcess::start_standalone(&[]);
     let mut link = node.connect();

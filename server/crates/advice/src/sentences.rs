@@ -197,9 +197,16 @@ fn stampede_advice(family: &KeyFamilyStats, reader: &ReportContext<'_>) -> Optio
         return None;
     }
     let (count, plural) = (format_count(family.stampedes), if family.stampedes == 1 { "" } else { "s" });
+    let gain = if family.keys_without_ttl > family.keys / 2 {
+        "Most of these keys have no TTL, so a rule can only let clients wait for the load of a missing key."
+    } else {
+        "A rule lets one client reload a key before it expires, and lets clients wait for the load of a missing key."
+    };
     let text = format!(
-        "{} had {count} stampede{plural}: one key was loaded several times at once. A rule lets one client load it. Use it \
-         only if these keys are cached values, and none is a session, a lock or a counter.",
+        "{} had {count} stampede{plural}: one key was loaded several times at once. {gain} Callers on a multiplexed \
+         connection (Spring's Lettuce, ioredis, rueidis) cannot wait, and need a recipe with FETCH and FILL: see \
+         docs/spring.md or docs/shield.md. Use a rule only if these keys are cached values, and none is a session, a \
+         lock or a counter.",
         family_display_name(family)
     );
     let level = if family.stampedes < STAMPEDE_WARNING_THRESHOLD { Severity::Ok } else { Severity::Warn };

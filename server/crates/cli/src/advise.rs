@@ -6,7 +6,7 @@ use std::fmt::{self, Write as _};
 use rondache_advice::{
     Advice, KeyFamilyStats, Recommendation, ScenarioSize, format_bytes, format_count, format_percent,
 };
-use rondache_status::problems::Problem;
+use rondache_status::{ClusterStatus, problems::Problem};
 
 use crate::{
     Target,
@@ -35,12 +35,28 @@ pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
             // Such as a longer `WAIT`, if an advised rule was not enough.
             let hints = status
                 .iter()
-                .flat_map(|status| &status.hints)
-                .map(|hint| format!("\nnote: {}", render_problem(hint, &target)));
+                .flat_map(|status| hints_of_all_members(status, &advice.silent_members, &target))
+                .map(|hint| format!("\nnote: {}", render_problem(&hint, &target)));
             print_sentences(&(render_advice(&advice, &target).unwrap_or_default() + &String::from_iter(hints)))
         }
     };
     printed.map_err(ClientError::Output)
+}
+
+/// Collects the hints of the members that can be reached, because only a key's owner sees how the key is loaded.
+fn hints_of_all_members(status: &ClusterStatus, silent: &[String], target: &Target) -> Vec<Problem> {
+    let mut hints = status.hints.clone();
+
+    for (_, member) in status.known_members() {
+        let is_asked = status.me() != Some(member) && !member.state.is_gone() && !silent.contains(&member.name);
+        if is_asked && let Ok(other) = target.at_member(member).and_then(|target| Client::connect(&target)?.status()) {
+            hints.extend(other.hints);
+        }
+    }
+
+    hints.sort();
+    hints.dedup_by(|next, kept| next.what == kept.what);
+    hints
 }
 
 fn render_advice(advice: &Advice, target: &Target) -> Result<String, fmt::Error> {

@@ -83,7 +83,11 @@ impl BlockedCommand {
     }
 
     fn write_timeout(&self, reply: &mut ReplyWriter<'_>) {
-        self.load.iter().filter(|_| self.on_timeout == TimeoutReply::Null).for_each(WaitGuard::count_nil);
+        if let Some(wait) = &self.load
+            && self.on_timeout == TimeoutReply::Null
+        {
+            wait.count_nil(rondache_system::clock::unix_ms());
+        }
         self.on_timeout.write(reply);
     }
 }

@@ -5,21 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_advice::AdvisedCommand;
-use rondache_config::shield::{show_options, show_prefix};
 use rondache_peers::{catalog::Catalog, status};
-use rondache_status::{
-    ClusterStatus, HitsAndMisses, KeysByDatabase, MemberState,
-    problems::{Problem, problem},
-};
-use rondache_store::{
-    DATABASES, SHARDS,
-    databases::DbSize,
-    shield::rules::{Options, Rule},
-};
-use rondache_system::clock;
+use rondache_status::{ClusterStatus, HitsAndMisses, KeysByDatabase, MemberState, problems::problem};
+use rondache_store::{DATABASES, SHARDS, databases::DbSize};
 
-use super::Node;
+use super::{Node, shield_hints};
 
 /// How long the count of keys waits for shards that commands have locked.
 const COUNT_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
@@ -50,7 +40,7 @@ impl Node {
         let present = self.cluster.standalone_status(&self.settings.load());
         (status.problems, status.growth) = (present.problems, present.growth);
         status.evicts = self.memory.evicts();
-        status.hints.extend(self.settings.load().shield.iter().filter_map(longer_wait_hint));
+        status.hints.extend(self.settings.load().shield.iter().flat_map(shield_hints::of_rule));
         if self.store.has_evicted_non_cache_data() && self.settings.load().keep.is_empty() {
             status.hints.push(problem(
                 "lists, streams or keys without a TTL have been evicted".to_owned(),
@@ -119,15 +109,4 @@ impl Node {
             // only once this node is ready.
             && (self.snapshots.awaits_members() || self.cluster.status.latest().is_none_or(|status| status.is_warm))
     }
-}
-
-/// Returns a hint if a longer `WAIT` in the shield rule would avoid duplicate loads.
-fn longer_wait_hint(rule: &Rule) -> Option<Problem> {
-    let (wait_ms, prefix) = (rule.advised_wait_ms(clock::unix_ms())?, show_prefix(&rule.prefix));
-    let options = show_options(&Options { wait_ms: Some(wait_ms), ..rule.options });
-    Some(Problem {
-        what: format!("loads of '{prefix}' take longer than clients wait by default, so several clients load one key"),
-        remedy: format!("if their timeouts and pools allow it, add WAIT {wait_ms}ms to the rule"),
-        command: str::from_utf8(&rule.prefix).ok().map(|prefix| AdvisedCommand::call("SHIELD SET", prefix, &options)),
-    })
 }

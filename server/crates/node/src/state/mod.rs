@@ -8,6 +8,7 @@ mod invalidators;
 pub mod meter;
 mod obstacles;
 pub mod progress;
+mod shield_hints;
 pub mod snapshots;
 pub mod survey;
 pub(crate) mod sweep;

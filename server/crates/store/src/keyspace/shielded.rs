@@ -148,7 +148,7 @@ impl<'s> Keyspace<'s> {
         }
     }
 
-    fn rule_of(&self, key: &Key<'_>) -> Option<&'s Rule> {
+    pub(crate) fn rule_of(&self, key: &Key<'_>) -> Option<&'s Rule> {
         self.options.rules?.protecting_rule(self.command_context.db, key.bytes)
     }
 
@@ -214,6 +214,25 @@ impl<'s> Keyspace<'s> {
             load.note_existence_shown(now);
         }
         may_be_hidden
+    }
+
+    /// Records a GET of a stale value, if nobody seems to reload it. `can_get_lease` is false in a transaction or script.
+    pub fn note_stale_read(&mut self, key: &Key<'_>, can_get_lease: bool) {
+        let Some(rule) = self.rule_of(key) else { return };
+        let lease_ms = rule.effective_times().lease_ms;
+        let now = self.wrapping_now();
+
+        let is_neglected = match self.load_record_mut(key) {
+            Some(load) if load.is_leased(lease_ms, now) => load.follows_fruitless_lease(),
+            // Other reads only await their turn, as under `LOADS`.
+            _ => !can_get_lease,
+        };
+        let stale_since_ms = self.deadline_ms(key).flatten();
+        let is_overdue = stale_since_ms.is_some_and(|since_ms| since_ms + u64::from(lease_ms) <= self.now_ms());
+
+        if is_neglected && is_overdue {
+            rule.tally.symptoms.note_unreloaded_read(lease_ms, self.now_ms());
+        }
     }
 
     /// Called when a GET has returned a stale value. Suppose a client sends EXISTS before each GET, and reloads only if
@@ -333,7 +352,12 @@ impl<'s> Keyspace<'s> {
             ReadVerdict::Value if is_leased || found == KeyState::Due && !load.was_existence_just_shown(now) => {
                 tally.count_avoided_load()
             }
-            ReadVerdict::Nil if !reader.has_token => tally.count_nil_without_lease(),
+            ReadVerdict::Nil if !reader.has_token => {
+                tally.count_nil_without_lease();
+                if is_leased && client.patience == LoadWaitMode::None {
+                    tally.symptoms.note_cut_wait(client.waited_ms);
+                }
+            }
             ReadVerdict::Wait(wait_ms) if reader.blocks && !is_leased => {
                 tally.queue_for_lease(db, key.bytes, now.after_ms(wait_ms), now);
             }
@@ -372,8 +396,8 @@ impl<'s> Keyspace<'s> {
 
     /// Counts a client as waiting for another client's load of the key, until the returned guard is dropped.
     #[must_use]
-    pub fn begin_wait_for_load(&self, key: &Key<'_>) -> Option<WaitGuard> {
-        Some(self.rule_of_fetched(key)?.tally.begin_wait())
+    pub fn begin_wait_for_load(&self, key: &Key<'_>, timeout_ms: u32) -> Option<WaitGuard> {
+        Some(self.rule_of_fetched(key)?.tally.begin_wait(key.hash, timeout_ms, self.wrapping_now()))
     }
 
     /// Counts an avoided load in the rule's statistics: a client has waited, and gets the value that another loaded.
@@ -437,6 +461,7 @@ impl<'s> Keyspace<'s> {
         let fill =
             self.load_record_or_insert(key, rule).map(|load| load.record_set(is_same, times, now)).unwrap_or_default();
         self.end_successful_load(rule, fill);
+        rule.tally.symptoms.note_set(key.hash, self.now_ms());
         if writer == WriterKind::Script || is_lock {
             return Some(ShieldedTtl { ttl, marks: Marks::NEVER_DUE });
         }

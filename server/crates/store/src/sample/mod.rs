@@ -334,6 +334,10 @@ impl Keyspace<'_> {
 
     #[cold]
     fn record_stampede(&self, key: &Key<'_>) {
+        if let Some(rule) = self.rule_of(key) {
+            rule.tally.symptoms.note_stampede(self.now_ms());
+        }
+
         if let Some(mut state) =
             self.store().sampler.state.try_lock().filter(|_| self.command_context.role == ExpiryRole::Owner)
         {

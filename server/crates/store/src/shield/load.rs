@@ -162,6 +162,12 @@ impl LoadRecord {
         self.flags.contains(LoadFlags::LEASED) && self.leased_at.is_within(lease_ms, now)
     }
 
+    /// Whether the lease before the last one has expired without a value.
+    #[must_use]
+    pub(crate) fn follows_fruitless_lease(&self) -> bool {
+        self.fruitless_ms > 0
+    }
+
     /// Whether the next SET is that of a client that has loaded the key.
     #[must_use]
     pub(crate) fn expects_set(&self, lease_ms: u32, now: WrappingTime) -> bool {

@@ -2,4 +2,5 @@
 
 pub mod load;
 pub mod rules;
+pub mod symptoms;
 pub mod tally;

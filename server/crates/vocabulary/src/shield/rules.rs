@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{
     load::{DELETE_TO_COMMIT_GRACE_MS, WrappingTime},
+    symptoms::Finding,
     tally::{LoadPercentiles, Report, RuleStats},
 };
 use crate::options::EvictionExemptions;
@@ -150,8 +151,19 @@ impl Rule {
     pub fn advised_wait_ms(&self, now_ms: u64) -> Option<u32> {
         let slow_ms = self.tally.load_percentiles().slow_ms;
         let is_too_short = self.options.wait_ms.is_none() && slow_ms > AUTO_WAIT_MS;
-        (is_too_short && self.report(now_ms).unleased >= NILS_FOR_WAIT_ADVICE_MIN)
+        let may_help = is_too_short && !self.tally.symptoms.rules_out_longer_wait();
+
+        (may_help && self.report(now_ms).unleased >= NILS_FOR_WAIT_ADVICE_MIN)
             .then(|| slow_ms.saturating_mul(2).min(LEASE_MS_MAX).next_multiple_of(AUTO_WAIT_MS))
+    }
+
+    /// What was recently wrong between the rule and its clients, unless a change of its options has ended that.
+    pub fn findings(&self, now_ms: u64) -> impl Iterator<Item = Finding> {
+        self.tally.symptoms.findings(now_ms).filter(move |finding| match finding {
+            Finding::ClientsCannotWait => true,
+            Finding::WaitsExhaustPool => self.options.wait_ms.is_some_and(|wait_ms| wait_ms > AUTO_WAIT_MS),
+            Finding::NobodyReloads => self.options.stale_ms > 0,
+        })
     }
 
     /// The counters at this node.

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use super::{
     load::{Lease, WrappingTime},
     rules::RuleTimes,
+    symptoms::Symptoms,
 };
 
 /// Only one hit in this many is counted, with this weight, to keep hits cheap.
@@ -42,6 +43,8 @@ pub struct RuleStats {
     /// Guards the leases. Locked when a load begins or ends. Lock order: after a shard. No other lock is taken while it
     /// is held.
     loads: Mutex<Leases>,
+    /// Signs that the rule does not suit its clients.
+    pub symptoms: Symptoms,
 }
 
 /// The outstanding leases of a rule.
@@ -114,19 +117,26 @@ pub struct Report {
 
 /// A guard that counts one waiting client until it is dropped.
 #[derive(Debug)]
-pub struct WaitGuard(Arc<RuleStats>);
+pub struct WaitGuard {
+    stats: Arc<RuleStats>,
+    key_hash: u64,
+    began_at: WrappingTime,
+    timeout_ms: u32,
+}
 
 impl WaitGuard {
     /// Counts a wait that has ended with nil.
-    #[inline]
-    pub fn count_nil(&self) {
-        self.0.count_nil_without_lease();
+    pub fn count_nil(&self, now_ms: u64) {
+        let now = WrappingTime::from_unix_ms(now_ms);
+
+        self.stats.count_nil_without_lease();
+        self.stats.symptoms.note_vain_wait(self.key_hash, now.since_ms(self.began_at), self.timeout_ms, now);
     }
 }
 
 impl Drop for WaitGuard {
     fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Relaxed);
+        self.stats.waiting.fetch_sub(1, Relaxed);
     }
 }
 
@@ -173,9 +183,9 @@ impl RuleStats {
 
     /// Counts a client as waiting until the returned guard is dropped.
     #[must_use]
-    pub fn begin_wait(self: &Arc<Self>) -> WaitGuard {
+    pub fn begin_wait(self: &Arc<Self>, key_hash: u64, timeout_ms: u32, now: WrappingTime) -> WaitGuard {
         self.waiting.fetch_add(1, Relaxed);
-        WaitGuard(self.clone())
+        WaitGuard { stats: self.clone(), key_hash, began_at: now, timeout_ms }
     }
 
     /// Grants a lease and returns `true`, unless `share` leases are already outstanding. A `share` of 0 means no limit.

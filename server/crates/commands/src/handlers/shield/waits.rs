@@ -49,13 +49,15 @@ impl Ctx<'_, '_> {
         if self.ks.command_context().reader.patience != LoadWaitMode::Blocks {
             return Err(CommandError::Pending);
         }
+
+        let timeout_ms = wait_ms.min(u32::try_from(self.load_wait_ms_max()).unwrap_or(u32::MAX));
         self.blocked = Some(BlockSpec {
             keys: vec![key.bytes.into()],
-            timeout_ms: Some(u64::from(wait_ms).min(self.load_wait_ms_max())),
+            timeout_ms: Some(timeout_ms.into()),
             on_timeout,
             wakes_on_delete: true,
             resolved: None,
-            load: self.ks.begin_wait_for_load(key),
+            load: self.ks.begin_wait_for_load(key, timeout_ms),
             until: None,
         });
         Ok(())

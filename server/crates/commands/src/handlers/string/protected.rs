@@ -22,12 +22,13 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandE
     match shield_verdict(ctx, key)? {
         None | Some(ReadVerdict::Value) => match reply_value_and_get_deadline(ctx, key)? {
             Some(Some(deadline_ms)) if deadline_ms <= ctx.now_ms() => {
-                // The value is past its TTL. Skip the call below, which may expire the key: no key may expire within a
-                // transaction or a script.
-                if ctx.waiting.is_in_transaction_or_script() {
-                    return Ok(false);
+                let runs_alone = !ctx.waiting.is_in_transaction_or_script();
+                ctx.ks.note_stale_read(key, runs_alone);
+
+                // No key may expire within a transaction or a script.
+                if runs_alone {
+                    ctx.ks.expire_unless_reloading(key);
                 }
-                ctx.ks.expire_unless_reloading(key);
             }
             found => return Ok(found.is_some()),
         },
