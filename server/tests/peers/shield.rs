@@ -1,5 +1,7 @@
 //! Protected keys through any node.
 
+use std::time::Duration;
+
 use rondache_config::parameters::lookup as parameter;
 use rondache_protocol::slot::slot_of;
 use rondache_server::Settings;
@@ -52,6 +54,41 @@ fn reads_before_another_command_do_not_wait_at_another_node() {
     let mut client = cluster.connect(0);
     client.send_all(&[&get, &get, "PING"]);
     client.expect(&format!("{NIL}{NIL}+PONG\r\n"));
+}
+
+#[test]
+fn connection_that_has_interrupted_a_wait_delays_no_hit_again() {
+    const HIT: &str = "$1\r\nv\r\n";
+
+    for (cold_owner, hot_owner) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let cluster = Cluster::start_with(2, set_shield_rule);
+        let cold = cluster.key_owned_by(cold_owner, 0);
+        let hot = cluster.key_owned_by(hot_owner, 1);
+        let get_cold = format!("GET {cold}");
+        let get_hot = format!("GET {hot}");
+
+        let mut loader = cluster.connect(0);
+        loader.assert_reply(&format!("SET {hot} v"), "+OK\r\n");
+        loader.assert_reply(&get_cold, NIL);
+
+        let mut callers = cluster.connect(0);
+        callers.clone_stream().set_read_timeout(Some(Duration::from_secs(20))).expect("less than WAIT");
+        callers.send_all(&[&get_cold]);
+        cluster.wait_for_blocked(cold_owner);
+        callers.assert_reply(&get_hot, &format!("{NIL}{HIT}"));
+
+        callers.send_all(&[&get_cold, &get_hot]);
+        callers.expect(&format!("{NIL}{HIT}"));
+        callers.send_all(&[&get_hot, &get_cold]);
+        callers.expect(HIT);
+        callers.assert_reply("PING", &format!("{NIL}+PONG\r\n"));
+
+        // A lone read still waits.
+        callers.send_all(&[&get_cold]);
+        cluster.wait_for_blocked(cold_owner);
+        loader.assert_reply(&format!("SET {cold} v"), "+OK\r\n");
+        callers.expect(HIT);
+    }
 }
 
 /// Three ways to read two keys, each as (requests, reply if both keys hold `v`, reply if both are missing).

@@ -175,7 +175,11 @@ impl Batch {
                 && !executor.conditions.caller.is_node()
                 && self.trailing_reads_offset.is_none()
             {
-                self.trailing_reads_offset = self.find_start_of_trailing_reads(buf, *from, stop.is_none());
+                self.trailing_reads_offset = if session.modes.seems_multiplexed {
+                    self.find_start_of_final_read(buf, *from)
+                } else {
+                    self.find_start_of_trailing_reads(buf, *from, stop.is_none())
+                };
             }
             self.prefetch_entries(executor);
             if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
@@ -247,6 +251,14 @@ impl Batch {
             }
         }
         Some(if at == buf.len() { trailing_reads_offset } else { buf.len() })
+    }
+
+    /// Returns the offset of the last parsed request, if that is a read with no input behind it.
+    fn find_start_of_final_read(&self, buf: &[u8], from: usize) -> Option<usize> {
+        let (last, earlier) = self.requests.split_last()?;
+        let is_final_read = last.end as usize == buf.len() && is_read(last.command);
+
+        is_final_read.then(|| earlier.last().map_or(from, |previous| previous.end as usize))
     }
 
     /// Decides how the request at offset `begin` may wait while another client loads its key from the origin: by

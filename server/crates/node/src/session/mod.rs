@@ -106,6 +106,9 @@ pub struct ConnectionModes {
     /// CLIENT CAPA shared: many callers share the connection, so a read must not block it while another client loads
     /// the key from the origin.
     pub is_shared: bool,
+    /// Whether further input has ever ended a read's wait for a load. Requests that arrive together then probably have
+    /// different callers, so a read waits only if that delays no other reply.
+    pub seems_multiplexed: bool,
     /// Whether the connection closes after the current reply (QUIT, protocol errors).
     pub closes: bool,
 }

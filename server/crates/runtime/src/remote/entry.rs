@@ -432,7 +432,9 @@ impl RemoteRequestCollector for RemoteBatch {
             at,
         };
         let new_request = match spec {
-            Some(spec) if executor.ks.is_shielding() => with_shield_reader(executor, spec, planned, new_request, self),
+            Some(spec) if executor.ks.is_shielding() => {
+                with_shield_reader(executor, session, spec, planned, new_request, self)
+            }
             // The owner must know the holder of a lease, also if this node has never given one.
             _ if planned.index == Some(const { index_of("fetch") }) && client == 0 => {
                 let request_options = RequestOptions { reader: session.client.id, ..new_request.request_options };
@@ -547,6 +549,7 @@ fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, request_o
 /// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.
 fn with_shield_reader(
     executor: &Executor<'_, '_>,
+    session: &Session,
     spec: &CommandSpec,
     planned: &PreparedCommand<'_>,
     new_request: NewRequest,
@@ -557,6 +560,7 @@ fn with_shield_reader(
     }
     let reader = executor.ks.command_context().reader;
     let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
+    let is_alone = || new_request.at == 0 && remote.is_empty();
     let patience = match reader.patience {
         LoadWaitMode::None => LoadWaitMode::None,
         _ if !keys
@@ -565,7 +569,9 @@ fn with_shield_reader(
             LoadWaitMode::None
         }
         // Let the read block at the owner only if it is alone in its batch. Otherwise this node polls by retrying it.
-        LoadWaitMode::Blocks if new_request.at == 0 && remote.is_empty() => LoadWaitMode::Blocks,
+        LoadWaitMode::Blocks if is_alone() => LoadWaitMode::Blocks,
+        // A batch's replies are sent together, so the wait would delay the earlier callers, too.
+        _ if session.modes.seems_multiplexed && !is_alone() => LoadWaitMode::None,
         _ => LoadWaitMode::Retries,
     };
     if patience != LoadWaitMode::None

@@ -129,6 +129,7 @@ impl Connection {
         remote.schedule.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
         if interruptions.ends_on_client_input && self.transport.poll_input_or_eof(cx).is_ready() {
             interruptions.ends_on_client_input = false;
+            self.session.modes.seems_multiplexed |= remote.may_be_waiting_for_load();
             worker.links.end_load_wait(key, id);
             cx.waker().wake_by_ref();
         }

@@ -50,6 +50,7 @@ impl Connection {
                 unblocked = blocked.wait(&self.node, began) => break unblocked,
                 () = poll_fn(|cx| self.transport.poll_input_or_eof(cx)), if yields && !has_yielded => {
                     has_yielded = true;
+                    self.session.modes.seems_multiplexed = true;
                     blocked.time_out(&self.node);
                 }
                 () = Self::wait_for_input_or_message(&self.transport, &self.session, may_read) => {
@@ -135,7 +136,10 @@ impl Connection {
             DelayReason::Pending(pause) => tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 // If the client sends more, its reads stop waiting for other clients to load their keys.
-                () = poll_fn(|cx| self.transport.poll_input_or_eof(cx)), if !reads.is_over => reads.is_over = true,
+                () = poll_fn(|cx| self.transport.poll_input_or_eof(cx)), if !reads.is_over => {
+                    reads.is_over = true;
+                    self.session.modes.seems_multiplexed |= reads.since_ms.is_some();
+                }
             },
         }
         true

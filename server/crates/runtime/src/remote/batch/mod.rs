@@ -291,6 +291,12 @@ impl RemoteBatch {
             .map_or(0, |reads| reads.waited_before_ms + if reads.has_waited { self.age_ms(now).max(1) } else { 0 })
     }
 
+    /// Whether a read has had to wait for a load, or may be blocked at its owner, which does not report that.
+    pub(crate) fn may_be_waiting_for_load(&self) -> bool {
+        let may_block = self.items.first().is_some_and(|item| item.request_options.patience == LoadWaitMode::Blocks);
+        may_block || self.waiting_reads().is_some_and(|reads| reads.has_waited)
+    }
+
     /// The time since the requests arrived (ms).
     pub(crate) fn age_ms(&self, now: Instant) -> u32 {
         u32::try_from(now.saturating_duration_since(self.schedule.began).as_millis()).unwrap_or(u32::MAX)
