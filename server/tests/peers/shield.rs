@@ -5,6 +5,7 @@ use std::time::Duration;
 use rondache_config::parameters::lookup as parameter;
 use rondache_protocol::slot::slot_of;
 use rondache_server::Settings;
+use rondache_test_kit::wire::Wire;
 
 use super::{formed::FormedCluster, support::Cluster};
 
@@ -192,6 +193,37 @@ fn stale_key_is_listed_and_deleted_through_another_node() {
     client.assert_reply("KEYS *", &format!("*1\r\n${}\r\n{key}\r\n", key.len()));
     for (command, reply) in [("EXISTS", ":1\r\n"), ("DEL", ":1\r\n"), ("EXISTS", ":0\r\n")] {
         client.assert_reply(&format!("{command} {key}"), reply);
+    }
+}
+
+#[test]
+fn tracked_key_is_invalidated_when_it_becomes_due() {
+    let cluster = Cluster::start_with(2, |settings| {
+        parameter("shield-rules").expect("a setting").set(settings, "key: EARLY 100s JITTER 0").expect("valid rules");
+    });
+
+    for owner in 0..2 {
+        let key = cluster.key_owned_by(owner, 0);
+        let mut writer = cluster.connect(0);
+        writer.assert_reply(&format!("SET {key} v EX 1000"), "+OK\r\n");
+        writer.assert_reply(&format!("PEXPIRE {key} 100700"), ":1\r\n");
+
+        // Like a local cache, this client reads again only after an invalidation.
+        let (mut caches, _) = Wire::connect_resp3(cluster.nodes[0].addr());
+        caches.assert_reply("CLIENT TRACKING ON", "+OK\r\n");
+        let gets_lease = (0..5).any(|_| {
+            caches.send_all(&[&format!("GET {key}"), "PING"]);
+            let replies = caches.read_until("+PONG\r\n");
+            let Some((_, after_value)) = replies.split_once("$1|v|") else { return true };
+
+            if !after_value.contains(&key) {
+                caches.read_until(&format!("{key}\r\n"));
+            }
+            false
+        });
+
+        assert!(gets_lease);
+        writer.assert_reply(&format!("EXISTS {key}"), ":1\r\n");
     }
 }
 

@@ -5,19 +5,26 @@
 //! in chunks, and their shard is unlocked between two chunks. The sweep computes the next lower bound, and shrinks the
 //! table at its end.
 //!
+//! A client with a local cache reads a key again only after an invalidation, so it would never get the shield's lease.
+//! While clients track keys, the sweep therefore looks ahead by the longest `EARLY`. It invalidates a protected key once
+//! when it becomes due, and again when it becomes stale.
+//!
 //! Keys of slots that another node owns are not removed here but by that node's effects. When this node becomes the
 //! owner, the bounds are reset and computed again.
 
-use std::sync::Arc;
+use std::{mem::replace, sync::Arc};
 
 use super::{
     SHARDS,
     key::Key,
-    keyspace::{ExpiryRole, Keyspace, shielded::removal_time_ms},
+    keyspace::{
+        ExpiryRole, Keyspace,
+        shielded::{due_time_ms, removal_time_ms},
+    },
     object::{CollectionType, Object},
     observer::EventClass,
     shard::ExpirySweepProgress,
-    shield::load::WrappingTime,
+    shield::{load::WrappingTime, rules::Rules},
 };
 use crate::types::{bytestr::ByteStr, hash::Hash};
 
@@ -103,13 +110,15 @@ impl Sweeper {
         if ks.command_context.role == ExpiryRole::Replica {
             return swept;
         }
+
+        let lookahead_ms = ks.sweep_lookahead_ms();
         for db in 0..ks.shard(self.shard).db_count() {
             let shard = ks.shard(self.shard);
             let soon = shard
                 .db(db)
-                .filter(|db| db.may_have_expired(now_ms + EXPIRES_SOON_MS) && !shard.owned_slots().is_empty());
+                .filter(|db| db.needs_sweep(now_ms + EXPIRES_SOON_MS, lookahead_ms) && !shard.owned_slots().is_empty());
             swept.expires_soon |= soon.is_some();
-            if !soon.is_some_and(|db| db.may_have_expired(now_ms)) {
+            if !soon.is_some_and(|db| db.needs_sweep(now_ms, lookahead_ms)) {
                 continue;
             }
             if swept.visited > 0 {
@@ -119,7 +128,7 @@ impl Sweeper {
             ks.command_context.db = db;
             self.sweep_keys(ks, db, &mut swept);
             self.sweep_fields(ks, db, &mut swept);
-            swept.has_more = ks.shard(self.shard).db(db).is_some_and(|db| db.may_have_expired(now_ms));
+            swept.has_more = ks.shard(self.shard).db(db).is_some_and(|db| db.needs_sweep(now_ms, lookahead_ms));
         }
         swept
     }
@@ -131,9 +140,10 @@ impl Sweeper {
         due.clear();
         due_lens.clear();
         let (owned, rules) = (ks.shard(self.shard).owned_slots(), ks.options.rules);
+        let lookahead_ms = ks.sweep_lookahead_ms();
         let tracking = Some(ks.observer).filter(|_| ks.interest.is_tracking());
         let database = ks.shard_mut(self.shard).db_mut(db);
-        if database.sweep.is_none() && database.deadline_min_ms > now_ms {
+        if !database.needs_key_sweep(now_ms, lookahead_ms) {
             return;
         }
         // A new sweep resets `deadline_min_ms`, which then covers only the deadlines that commands set meanwhile. The
@@ -141,8 +151,10 @@ impl Sweeper {
         let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
             position: 0,
             remaining_deadline_min_ms: u64::MAX,
-            from_ms: std::mem::replace(&mut database.deadline_min_ms, u64::MAX),
+            from_ms: replace(&mut database.deadline_min_ms, u64::MAX).min(replace(&mut database.revisit_ms, u64::MAX)),
+            previous_ms: replace(&mut database.swept_ms, now_ms),
         });
+
         let mut next = Some(sweep.position);
         for _ in 0..BUCKETS_PER_CHUNK {
             let Some(position) = next else { break };
@@ -158,12 +170,20 @@ impl Sweeper {
                         due_lens.push(entry.key().len());
                     }
                     Some(deadline_ms) => {
-                        sweep.remaining_deadline_min_ms = sweep.remaining_deadline_min_ms.min(deadline_ms);
-                        // If the key is past its TTL but kept by a `STALE` rule, invalidate it in client-side caches.
-                        // Otherwise clients could use their cached copies forever, and no read would trigger a reload.
-                        if let Some(observer) =
-                            tracking.filter(|_| has_expired && entry.deadline_ms() >= Some(sweep.from_ms))
-                        {
+                        let mut needs_reload = has_expired && entry.deadline_ms() >= Some(sweep.from_ms);
+
+                        if deadline_ms > now_ms + lookahead_ms {
+                            sweep.remaining_deadline_min_ms = sweep.remaining_deadline_min_ms.min(deadline_ms);
+                        } else {
+                            let hash = database.table.hash(entry.key());
+                            let due_ms = rules.and_then(|rules| due_time_ms(rules, db, entry, hash));
+                            let coming_ms = due_ms.filter(|due_ms| *due_ms > database.swept_ms);
+
+                            needs_reload |= coming_ms.is_none() && due_ms > Some(sweep.previous_ms);
+                            database.revisit_ms = database.revisit_ms.min(coming_ms.unwrap_or(deadline_ms));
+                        }
+
+                        if let Some(observer) = tracking.filter(|_| needs_reload) {
                             observer.on_key_invalidated(0, db, entry.key());
                         }
                     }
@@ -224,6 +244,11 @@ impl Sweeper {
 }
 
 impl Keyspace<'_> {
+    /// How long before its deadline the sweep must see a key, so that local caches learn when it becomes due.
+    fn sweep_lookahead_ms(&self) -> u64 {
+        self.options.rules.filter(|_| self.interest.is_tracking()).map_or(0, Rules::due_window_ms)
+    }
+
     /// Lets `take` remove expired fields of a hash, and then removes the hash if it is empty. Returns the number of
     /// removed fields.
     pub fn expire_fields(&mut self, key: &Key<'_>, take: impl FnOnce(&mut Hash) -> Vec<ByteStr>) -> usize {

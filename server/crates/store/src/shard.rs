@@ -30,7 +30,7 @@ pub struct Db {
     /// Keys with a deadline.
     pub(crate) volatile: usize,
     /// A lower bound of the deadlines in this table (Unix time in ms), which lets the expiry sweep skip the table.
-    /// `u64::MAX` if there are none.
+    /// It leaves out the keys that `revisit_ms` covers. `u64::MAX` if there are none.
     pub(crate) deadline_min_ms: u64,
     /// The progress of the expiry sweep in this table. `None` if no sweep is running.
     pub(crate) sweep: Option<ExpirySweepProgress>,
@@ -40,6 +40,10 @@ pub struct Db {
     pub(crate) slot_keys: [u32; SLOTS_PER_SHARD],
     /// The database, which determines how keys map to slots.
     pub(crate) database: Database,
+    /// When the first of the keys that the last sweep has seen in its lookahead becomes due or expires.
+    pub(crate) revisit_ms: u64,
+    /// When the last sweep began.
+    pub(crate) swept_ms: u64,
 }
 
 /// The progress of an unfinished expiry sweep. It is stored in the `Db`, so that SWAPDB moves it with the keys.
@@ -49,9 +53,11 @@ pub(crate) struct ExpirySweepProgress {
     pub(crate) position: u32,
     /// The earliest deadline among the keys that this sweep has examined and not removed.
     pub(crate) remaining_deadline_min_ms: u64,
-    /// The table's `deadline_min_ms` when this sweep began. An earlier sweep has already seen the keys that expired
+    /// The table's lower bound when this sweep began. An earlier sweep has already seen the keys that expired
     /// before this time.
     pub(crate) from_ms: u64,
+    /// When the previous sweep began. It has reported the keys that were due by then.
+    pub(crate) previous_ms: u64,
 }
 
 /// The hashes of one table that have fields with a deadline.
@@ -88,6 +94,8 @@ impl Db {
             database,
             volatile: 0,
             deadline_min_ms: u64::MAX,
+            revisit_ms: u64::MAX,
+            swept_ms: 0,
             sweep: None,
             field_deadlines: None,
             slot_keys: [0; SLOTS_PER_SHARD],
@@ -164,11 +172,24 @@ impl Db {
         }
     }
 
-    /// Whether a key or a hash field of this table may have expired by `now_ms`. Also true while a sweep is unfinished.
-    pub(crate) fn may_have_expired(&self, now_ms: u64) -> bool {
-        self.sweep.is_some()
-            || (self.volatile > 0 && self.deadline_min_ms <= now_ms)
+    /// Whether a key or a hash field of this table needs the sweep at `now_ms`.
+    pub(crate) fn needs_sweep(&self, now_ms: u64, lookahead_ms: u64) -> bool {
+        self.needs_key_sweep(now_ms, lookahead_ms)
             || self.field_deadlines.as_ref().is_some_and(|noted| noted.min_ms <= now_ms)
+    }
+
+    /// Whether a key may have expired, become due, or come within `lookahead_ms` of its deadline. Also true while a
+    /// sweep is unfinished.
+    pub(crate) fn needs_key_sweep(&self, now_ms: u64, lookahead_ms: u64) -> bool {
+        // Without a rest, each write with a short TTL would cause a sweep.
+        const REST_MS_MAX: u64 = 1000;
+        let has_rested = || now_ms.abs_diff(self.swept_ms) >= REST_MS_MAX.min(lookahead_ms / 4);
+        let has_work = || {
+            self.deadline_min_ms.min(self.revisit_ms) <= now_ms
+                || (self.deadline_min_ms <= now_ms + lookahead_ms && has_rested())
+        };
+
+        self.sweep.is_some() || (self.volatile > 0 && has_work())
     }
 
     /// The number of keys in a slot of this shard.

@@ -729,3 +729,19 @@ pub(crate) fn removal_time_ms(rules: Option<&Rules>, db: usize, entry: EntryRef<
     let rule = rules.filter(|_| may_be_stale).and_then(|rules| rules.protecting_rule(db, entry.key()));
     Some(deadline_ms.saturating_add(rule.map_or(0, |rule| rule.options.stale_ms.into())))
 }
+
+/// When an entry becomes due (Unix time in ms). `None`: not before its deadline. The result lies within the rules'
+/// `due_window_ms` of the deadline, although a value in doubt may be due earlier.
+pub(crate) fn due_time_ms(rules: &Rules, db: usize, entry: EntryRef<'_>, key_hash: u64) -> Option<u64> {
+    entry.value().as_string()?;
+    let rule = rules.protecting_rule(db, entry.key())?;
+
+    let early_ms = match entry.marks() {
+        marks if marks.contains(Marks::IN_DOUBT) => {
+            rule.effective_times().doubtful_value_ttl_ms(0).min(rules.due_window_ms())
+        }
+        marks if marks.is_empty() => rule.early_ms(key_hash),
+        _ => 0,
+    };
+    entry.deadline_ms().filter(|_| early_ms > 0)?.checked_sub(early_ms)
+}
