@@ -44,11 +44,13 @@ fn cluster_names_the_remedy_of_each_known_application_and_of_no_other() {
     assert!(!node.status()["problems"].to_string().contains("in database"));
 
     let unknown_digest = "0".repeat(40);
+    let session = "shop:sessions:0b2f6c1e-5a3d-4c7b-9e10-7d8a4f2b6c5";
     let known = [
         (&*format!("EVALSHA {unknown_digest} 2 a b 30000 {HOLDER} {HOLDER}:write"), BATCH_SIZE),
         (&*format!("EVAL return 4 a {{a}} b {{b}} 30000 1 {HOLDER} 1 {HOLDER}"), BATCH_SIZE),
         ("EVAL return 2 shop-a shop-b shop%- shop-tag:users:entries", "REDIS_CACHE_DB=12"),
         ("EVAL return 2 shop-queues:mail shop-queues:mail:notify job", "REDIS_QUEUE={default}"),
+        (&*format!("RENAME {session}1 {session}2"), "rename-prefixes"),
         ("SINTER shop:people:name:ann shop:people:address.city:rome", "@RedisHash"),
         ("EVAL return 2 shop_kombu.binding.x shop_kombu.binding_deadlines", "result_backend with /12"),
         ("LMOVE rq:queue:mail rq:queue:mail:intermediate LEFT RIGHT", "rq worker"),
@@ -97,6 +99,11 @@ fn one_call_means_not_yet_only_if_the_harm_is_silent() {
     assert_says(&answer_after(&renewal), &["Not yet", "Redisson", "second holder", BATCH_SIZE]);
     assert_says(&answer_after(&format!("SELECT 8|{PROBE}|{renewal}")), &["Yes: "]);
     assert_says(&answer_after("EVAL return 2 test1 test2"), &["Yes, but note"]);
+
+    let login = "SET spring:session:a 1|RENAME spring:session:a spring:session:b";
+    assert_says(&answer_after(login), &["Yes: "]);
+    // Now the new name is taken.
+    assert_says(&answer_after(login), &["Yes, but note", "RENAME"]);
 
     let partly_known = "LMOVE rq:queue:a b LEFT LEFT|LMOVE a b LEFT LEFT";
     assert_says(&answer_after(partly_known), &["Yes, but note", "RQ"]);

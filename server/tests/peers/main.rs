@@ -10,6 +10,7 @@ mod many;
 mod pipelines;
 mod pubsub;
 mod redirects;
+mod renames;
 mod replicas;
 mod scripts;
 mod shield;

@@ -182,6 +182,8 @@ pub struct Settings {
     pub ttl_jitter_min_ms: u64,
     /// `ttl-jitter-keys`, as rules with `LEASE 0`. `JITTER 0` exempts a prefix, and any other stands for `ttl-jitter`.
     pub ttl_jitter_keys: Rules,
+    /// `rename-prefixes`: the keys that RENAME may move to another slot.
+    pub rename_prefixes: Vec<Box<[u8]>>,
     /// `shield-rules`: the key prefixes that are protected against stampedes, with their options.
     pub shield: Rules,
     /// `maxmemory` in bytes; 0: no limit.
@@ -434,6 +436,7 @@ impl Default for Settings {
             ttl_jitter_percent: 10,
             ttl_jitter_min_ms: 10_000,
             ttl_jitter_keys: Rules::default(),
+            rename_prefixes: vec![Box::from(&b"spring:session:"[..])],
             shield: Rules::default(),
             maxmemory_bytes: 0,
             maxmemory_clients: 0,

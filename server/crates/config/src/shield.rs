@@ -255,6 +255,16 @@ pub fn show_jitter_keys(keys: &Rules) -> String {
     Vec::from_iter(words(false).chain(except).chain(words(true))).join(" ")
 }
 
+/// Parses prefixes with blanks between them.
+pub(crate) fn read_prefixes(text: &str) -> Result<Vec<Box<[u8]>>, String> {
+    text.split_ascii_whitespace().map(read_prefix).collect()
+}
+
+/// Prints prefixes with blanks between them.
+pub(crate) fn show_prefixes(prefixes: &[Box<[u8]>]) -> String {
+    Vec::from_iter(prefixes.iter().map(|prefix| show_prefix(prefix))).join(" ")
+}
+
 fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
     if word == "*" {
         return Ok(Box::default());

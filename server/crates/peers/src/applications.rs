@@ -97,6 +97,14 @@ static APPLICATIONS: &[Application] = &[
         remedy: "put the entity's keyspace in braces, as in @RedisHash(\"{people}\"), and save its entities again",
     },
     Application {
+        id: "spring-session",
+        name: "Spring Session",
+        evidence: Evidence::Failure,
+        signature: is_spring_login,
+        harm: "logins fail, because the session cannot get its new id",
+        remedy: "add the sessions' namespace to rename-prefixes, in the configuration of every node",
+    },
+    Application {
         id: "celery",
         name: "Celery",
         evidence: Evidence::Failure,
@@ -191,6 +199,7 @@ pub struct Call<'a> {
     /// The positions of a script's keys, or of all arguments of another command.
     keys: Range<usize>,
     is_script: bool,
+    is_rename: bool,
     reads_sets_from_java: bool,
 }
 
@@ -204,7 +213,14 @@ impl<'a> Call<'a> {
 
         let reads_sets = spec.group == Group::Set && !spec.flags.contains(Flags::WRITE);
         let is_from_java = library.starts_with("Lettuce") || library.starts_with("jedis");
-        Self { args: *args, keys: 1..args.len(), is_script: false, reads_sets_from_java: reads_sets && is_from_java }
+        let is_rename = args.get(0).eq_ignore_ascii_case(b"rename");
+        Self {
+            args: *args,
+            keys: 1..args.len(),
+            is_script: false,
+            is_rename,
+            reads_sets_from_java: reads_sets && is_from_java,
+        }
     }
 
     /// EVAL, FCALL or one of their variants.
@@ -212,7 +228,7 @@ impl<'a> Call<'a> {
     pub fn of_script(args: &Args<'a>) -> Self {
         let key_count = args.integer(2).ok().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
         let keys = 3..key_count.saturating_add(3).min(args.len());
-        Self { args: *args, keys, is_script: true, reads_sets_from_java: false }
+        Self { args: *args, keys, is_script: true, is_rename: false, reads_sets_from_java: false }
     }
 
     fn arg(&self, index: usize) -> &'a [u8] {
@@ -250,12 +266,15 @@ fn is_integer(bytes: &[u8]) -> bool {
     parse_i64(bytes).is_some()
 }
 
+fn is_uuid(bytes: &[u8]) -> bool {
+    const GROUP_LENS: [usize; 5] = [8, 4, 4, 4, 12];
+
+    bytes.split(|byte| *byte == b'-').map(<[u8]>::len).eq(GROUP_LENS)
+}
+
 /// Redisson names a lock's holder `UUID:THREAD`, or `UUID:THREAD:write`.
 fn is_redisson_holder(arg: &[u8]) -> bool {
-    const UUID_GROUP_LENS: [usize; 5] = [8, 4, 4, 4, 12];
-
     let mut parts = arg.strip_suffix(b":write").unwrap_or(arg).splitn(2, |byte| *byte == b':');
-    let is_uuid = |part: &[u8]| part.split(|byte| *byte == b'-').map(<[u8]>::len).eq(UUID_GROUP_LENS);
     parts.next().is_some_and(is_uuid) && parts.next().is_some_and(is_integer)
 }
 
@@ -310,6 +329,13 @@ fn is_spring_query(call: &Call<'_>) -> bool {
     let [first_end, second_end] = [first_key, second_key].map(|key| key.rsplit(|byte| *byte == b':').next());
     let ends_in_property = first_end == second_end && !first_end.is_some_and(is_integer);
     !ends_in_property && call.keys().all(is_index)
+}
+
+/// A login renames `NAMESPACE:sessions:UUID`. The default namespace is listed already, so its refusal has another cause.
+fn is_spring_login(call: &Call<'_>) -> bool {
+    let is_session =
+        |key: &[u8]| contains(key, ":sessions:") && key.rsplit(|byte| *byte == b':').next().is_some_and(is_uuid);
+    call.is_rename && call.keys().all(is_session) && !call.first_key().starts_with(b"spring:session:")
 }
 
 /// With another prefix than the default, the list into which a worker moves its job identifies it.

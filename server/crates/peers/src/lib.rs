@@ -6,6 +6,7 @@
 //! | [`bus`] | connections between nodes |
 //! | [`catalog`] | settings, users, rules and code that all nodes share |
 //! | `control_requests` | requests of operators to the cluster layer |
+//! | [`flushes`] | the flushes of this node's clients that are under way |
 //! | [`meter`] | how the cluster thread's memory is counted |
 //! | [`obstacles`] | the commands of clients that a cluster refuses |
 //! | [`prerequisites`] | the settings that keep other nodes from joining |
@@ -21,6 +22,7 @@ pub mod applications;
 pub mod bus;
 pub mod catalog;
 pub(crate) mod control_requests;
+pub mod flushes;
 pub mod meter;
 pub mod obstacles;
 pub mod prerequisites;
@@ -72,6 +74,8 @@ pub struct Cluster {
     pub forwarding: SharedDialler,
     /// Slots whose writes wait for replicas.
     pub awaited: SlotsAwaitingReplicas,
+    /// The flushes of this node's clients that are under way.
+    pub flushes: flushes::RunningFlushes,
     /// The sum of the keys that the other members have last reported.
     pub keys_of_others: Mutex<KeysByDatabase>,
     /// What is wrong with this node.
@@ -100,6 +104,7 @@ impl Cluster {
             catalog: Arc::new(SharedCatalog::new(catalog)),
             forwarding: SharedDialler::default(),
             awaited: SlotsAwaitingReplicas::default(),
+            flushes: flushes::RunningFlushes::default(),
             keys_of_others: Mutex::default(),
             problems: Arc::default(),
             gossip_stats: Arc::default(),

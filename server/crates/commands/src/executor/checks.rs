@@ -224,7 +224,7 @@ impl Executor<'_, '_> {
     pub(crate) fn check_access(
         &mut self,
         session: &Session,
-        command: &'static Command,
+        command: &Command,
         args: &Args<'_>,
     ) -> Result<bool, CommandError> {
         self.check_login(session, command.spec)?;

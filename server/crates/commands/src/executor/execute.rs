@@ -36,6 +36,7 @@ use rondache_store::{
 use super::{blocking, checks, foreign, place::ExecutionTarget};
 use crate::handlers::{
     ctx::{BlockSpec, BlockingContext, Command, Ctx, track_read_keys},
+    generic::rename_steps::Step,
     growth,
     long_replies::{LongReplies, StringReplyWriter},
     registry, sentinel, timing,
@@ -236,11 +237,40 @@ impl<'e, 's> Executor<'e, 's> {
             return self.run_sentinel_command(session, args, out);
         }
         let Some((index, command)) = planned.index.and_then(|index| Some((index, registry::by_index(index)?))) else {
-            if foreign::is_http_command(args) {
-                return self.close_other_protocol_client(session);
-            }
-            return self.reject_before_handler(session, None, unknown_command_error(args), out);
+            return self.run_unlisted_command(session, *args, out);
         };
+        self.run_resolved_command(session, index, command, planned, out)
+    }
+
+    /// Handles a name that is not in the command table. From a node, it may be a step of a RENAME.
+    #[cold]
+    #[inline(never)]
+    fn run_unlisted_command(&mut self, session: &mut Session, args: Args<'_>, out: &mut Vec<u8>) -> Outcome {
+        if foreign::is_http_command(&args) {
+            return self.close_other_protocol_client(session);
+        }
+
+        if self.conditions.caller.is_node()
+            && let Some((handler, index)) = Step::by_name(args.get(0)).map(Step::handler_and_index)
+            && let Some(similar) = registry::by_index(index)
+        {
+            let planned = PreparedCommand { args, index: Some(index), hashed: HashedKeys::default() };
+            return self.run_resolved_command(session, index, &Command { handler, ..*similar }, &planned, out);
+        }
+
+        self.reject_before_handler(session, None, unknown_command_error(&args), out)
+    }
+
+    #[inline(always)]
+    fn run_resolved_command(
+        &mut self,
+        session: &mut Session,
+        index: u16,
+        command: &Command,
+        planned: &PreparedCommand<'_>,
+        out: &mut Vec<u8>,
+    ) -> Outcome {
+        let args = &planned.args;
         let spec = command.spec;
         if !spec.accepts_arg_count(args.len()) {
             return self.reject_before_handler(session, Some(index), CommandError::Arity(spec.name.into()), out);

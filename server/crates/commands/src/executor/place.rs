@@ -38,6 +38,8 @@ pub enum ExecutionTarget {
     Split(Split),
     /// As for BLPOP over several slots: at the owner of the first key that has an element.
     FirstReady,
+    /// A RENAME across slots: in steps, at the owners of its two keys.
+    Rename,
     /// On every node.
     Everywhere(Merge),
     /// At all owners, so that each slot is covered exactly once.
@@ -62,7 +64,9 @@ impl Executor<'_, '_> {
             return Ok(self.route_to_slot(first.slot, reads_replica));
         }
         match self.route_general_case(spec, planned, reads_replica) {
-            Err(_) | Ok(ExecutionTarget::FirstReady) if self.is_alone() => Ok(ExecutionTarget::Here),
+            Err(_) | Ok(ExecutionTarget::FirstReady | ExecutionTarget::Rename) if self.is_alone() => {
+                Ok(ExecutionTarget::Here)
+            }
             routed => routed,
         }
     }
@@ -114,6 +118,9 @@ impl Executor<'_, '_> {
                 Some(_) if runs_here => Ok(ExecutionTarget::Here),
                 Some(split) => Ok(ExecutionTarget::Split(split)),
                 None if spec.spread == Spread::FirstReady => Ok(ExecutionTarget::FirstReady),
+                None if generic::rename_steps::may_cross_slots(self.settings, spec, args) => {
+                    Ok(ExecutionTarget::Rename)
+                }
                 // A key lacks its value, as in `MSET a 1 b`. Run it here, so that the handler returns the arity error.
                 None if spec.has_key_without_value(args.len()) => Ok(ExecutionTarget::Here),
                 None => Err(CROSS_SLOT),

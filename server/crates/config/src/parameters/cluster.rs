@@ -6,6 +6,7 @@ use super::{Parameter, ValueFormat, cluster_texts as texts};
 use crate::{
     cluster::{ClusterSettings, PartitionPolicy, REQUEST_DEADLINE_MAX_MS, ReadFrom},
     secret_file::SecretFile,
+    shield,
 };
 
 /// The shortest `suspicion-timeout`. If half of the timeout passes without a heartbeat, a node assumes that it was
@@ -246,6 +247,15 @@ pub(super) const PARAMETERS: &[Parameter] = &[
          requests for slots of dead nodes.",
     )
     .cluster_wide(),
+    Parameter::text(
+        "rename-prefixes",
+        ValueFormat::Text("prefixes, separated by blanks"),
+        |s| shield::show_prefixes(&s.rename_prefixes),
+        |s, text| shield::read_prefixes(text).map(|prefixes| s.rename_prefixes = prefixes),
+        "The keys that RENAME may [move to another slot](guarantees.md#renaming-a-session). List only keys whose new \
+         name no other client knows in advance, such as sessions. The list of the client's node applies, so give all \
+         nodes the same.",
+    ),
     Parameter::number(
         "read-from",
         ValueFormat::Choice(&["owner", "replica", "nearest"]),

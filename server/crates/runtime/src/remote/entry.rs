@@ -54,8 +54,10 @@ use super::{
     batch::{
         BUFFERED_REPLY_BYTES_MAX, Kind, NO_SLOT, NewRequest, RemoteBatch, RemoteRequest, RetrySchedule, State, Target,
         WaitingReads,
+        all_slots::begin_flush,
         blocking::Blocking,
         first_ready::CrossSlotBlockingPop,
+        rename::CrossSlotRename,
         transaction::{CrossSlotTransaction, Transaction},
         wait::WaitCommandState,
     },
@@ -249,6 +251,14 @@ impl<'e> EntryNode<'e> {
                 (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
                 remote.push_probe();
             }
+            Kind::Rename(_) => {
+                let Some(at) = remote.finish_rename_step().map(|pause| now + pause) else { return false };
+                let Some(remote) = links.schedule_next_poll(key, at) else { return false };
+
+                // Each step has its own deadline, so that the copy can be discarded after a step has timed out.
+                (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
+                remote.push_rename_step(routing);
+            }
         }
         true
     }
@@ -397,6 +407,7 @@ impl RemoteRequestCollector for RemoteBatch {
                     | ExecutionTarget::AllSlots(_)
                     | ExecutionTarget::Units
                     | ExecutionTarget::FirstReady
+                    | ExecutionTarget::Rename
             );
         // A request for one of this node's own slots normally runs at once. It gets here only if it must not overtake
         // an earlier command that was split over slots. Leave it to the next batch, which runs it as an ordinary local
@@ -482,6 +493,10 @@ impl RemoteRequestCollector for RemoteBatch {
                 self.kind = Kind::FirstReady(Box::new(waiting));
                 self.push_probe();
             }
+            ExecutionTarget::Rename => {
+                self.kind = Kind::Rename(Box::new(CrossSlotRename::new(executor, planned, new_request)));
+                self.push_rename_step(&executor.node.cluster.routing);
+            }
             ExecutionTarget::Split(split) => {
                 push_split_command(executor, &planned.args, split, reads_replica, new_request, self);
             }
@@ -502,7 +517,8 @@ impl RemoteRequestCollector for RemoteBatch {
                     places: Vec::new(),
                     is_resp3: new_request.request_options.is_resp3,
                 });
-                self.start_all_slots_fanout(&executor.node.cluster.routing);
+                let flush = (merge == Merge::Flushed).then(|| begin_flush(executor, session.db, planned));
+                self.start_all_slots_fanout(&executor.node.cluster.routing, flush);
             }
             ExecutionTarget::Everywhere(merge) => {
                 self.kind = Kind::Everywhere;

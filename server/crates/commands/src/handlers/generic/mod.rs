@@ -3,6 +3,7 @@
 mod dump;
 #[cfg(test)]
 mod effect_tests;
+pub mod rename_steps;
 mod scan;
 mod sort;
 pub mod wait;
@@ -116,6 +117,8 @@ fn rename_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<
         return Ok(false);
     }
     ctx.check_kept_memory_for_move(&from, ctx.session.db, to.bytes, None)?;
+    rename_steps::record_if_cluster_would_refuse(ctx, args, &from, &to);
+
     let Some((value, deadline_ms, marks)) = ctx.ks.take(&from) else { return Err(CommandError::NoSuchKey) };
     ctx.ks.remove(&to);
     ctx.ks.put_owned_value(&to, value, deadline_ms);

@@ -7,9 +7,17 @@
 //! ```
 //! The parts of all rounds stay in the batch, and are merged at the end.
 
-use rondache_commands::handlers::all_slots::split_covered_slots_from_reply;
-use rondache_peers::routing::{Route, Routing};
-use rondache_protocol::command::Merge;
+use std::sync::Arc;
+
+use rondache_commands::{
+    executor::execute::{Executor, PreparedCommand},
+    handlers::all_slots::split_covered_slots_from_reply,
+};
+use rondache_peers::{
+    flushes::Flush,
+    routing::{Route, Routing},
+};
+use rondache_protocol::command::{Merge, index_of};
 use rondache_request::failure::ForwardFailure;
 use rondache_store::slots::SlotMask;
 
@@ -25,19 +33,42 @@ pub(crate) struct AllSlots {
     earlier_parts: usize,
     /// The slots assigned to each node in this round.
     pub(super) shares: Vec<(Target, SlotMask)>,
+    /// Keeps a flush in the node's list until all slots are covered.
+    _flush: Option<Arc<Flush>>,
+}
+
+/// Adds a FLUSHALL, FLUSHDB or INVALIDATE to the node's list of running flushes.
+pub(crate) fn begin_flush(executor: &Executor<'_, '_>, db: usize, planned: &PreparedCommand<'_>) -> Arc<Flush> {
+    let has_all_databases = planned.index == Some(const { index_of("flushall") });
+    let has_prefix = planned.index == Some(const { index_of("invalidate") });
+
+    executor.node.cluster.flushes.begin(Flush {
+        db: (!has_all_databases).then_some(db),
+        prefix: if has_prefix { planned.args.get(1).into() } else { Box::default() },
+    })
 }
 
 impl RemoteBatch {
     /// Replaces the batch's only request with one request per node, for the first round.
-    pub(crate) fn start_all_slots_fanout(&mut self, routing: &Routing) {
+    pub(crate) fn start_all_slots_fanout(&mut self, routing: &Routing, flush: Option<Arc<Flush>>) {
         let Some(request) = self.items.pop() else { return };
         self.kind = Kind::AllSlots(Box::new(AllSlots {
             request,
             missing: SlotMask::all(),
             earlier_parts: 0,
             shares: Vec::new(),
+            _flush: flush,
         }));
         self.request_missing_slots(routing);
+    }
+
+    /// Lets a command on all keys end once it has covered the first `count` slots. A simulated cluster has no others.
+    #[cfg(feature = "testing")]
+    pub fn limit_to_first_slots(&mut self, count: u16) {
+        if let Kind::AllSlots(walk) = &mut self.kind {
+            walk.missing = SlotMask::none();
+            (0..count).for_each(|slot| walk.missing.insert(slot));
+        }
     }
 
     /// Records which slots the nodes' replies cover, and asks again for the rest. Returns whether the last round

@@ -13,6 +13,7 @@
 pub(crate) mod all_slots;
 pub(crate) mod blocking;
 pub(crate) mod first_ready;
+pub(crate) mod rename;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transaction;
@@ -36,8 +37,8 @@ use rondache_store::keyspace::WrittenSlot;
 use rondache_system::clock;
 
 use self::{
-    all_slots::AllSlots, blocking::Blocking, first_ready::CrossSlotBlockingPop, transaction::Transaction,
-    wait::WaitCommandState,
+    all_slots::AllSlots, blocking::Blocking, first_ready::CrossSlotBlockingPop, rename::CrossSlotRename,
+    transaction::Transaction, wait::WaitCommandState,
 };
 use super::merge::SplitCommand;
 
@@ -140,6 +141,8 @@ pub(crate) enum Kind {
     Wait(WaitCommandState),
     /// A command that waits for keys of several slots.
     FirstReady(Box<CrossSlotBlockingPop>),
+    /// A RENAME across slots.
+    Rename(Box<CrossSlotRename>),
     /// A command that runs on all nodes, such as SCRIPT LOAD.
     Everywhere,
     /// A command on all keys, such as KEYS or FLUSHALL.
@@ -244,7 +247,7 @@ impl RemoteBatch {
             let item = &self.items[index];
             if matches!((item.state, item.target), (State::Waiting, Target::Node(peer)) if is_dead(peer)) {
                 self.set_request_state(index, State::Failed(ForwardFailure::BetweenOwners));
-                if matches!(self.kind, Kind::Everywhere | Kind::AllSlots(_)) {
+                if matches!(self.kind, Kind::Everywhere | Kind::AllSlots(_) | Kind::Rename(_)) {
                     self.items.remove(index);
                     self.gathers[0].parts -= 1;
                     self.unacked

@@ -35,7 +35,7 @@ fn dbsize_in_progress() -> (RemoteBatch, Routing) {
     routing.set(5, Route::Peer(PeerIndex(0)), false);
     remote.push(new_request(0), Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
     remote.gathers.push(SplitCommand { merge: Merge::Sum, parts: 1, places: Vec::new(), is_resp3: false });
-    remote.start_all_slots_fanout(&routing);
+    remote.start_all_slots_fanout(&routing, None);
     remote.items.sort_by_key(|item| item.target != Target::Here);
     reply_covering_assigned_slots(&mut remote, 0, 7);
     (remote, routing)
