@@ -10,6 +10,7 @@
 //! | `lossy` | what lost packets do to datagrams and connections |
 //! | `node` | the parts of one node, put together |
 //! | `partition` | a cluster that is cut in two, and which replies its minority may send |
+//! | `renames` | sessions that are renamed across slots, while owners change |
 //! | `routine` | restarts in turn, replaced machines, thin links, slow nodes, changed configurations |
 //! | `shield` | an application under a rule of the shield, while owners change |
 //! | `wires` | connections: they deliver in order, or break |
@@ -34,6 +35,7 @@ mod clients;
 mod lossy;
 mod node;
 mod partition;
+mod renames;
 mod routine;
 mod scenarios;
 mod shield;

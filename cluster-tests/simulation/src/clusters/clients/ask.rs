@@ -87,6 +87,8 @@ pub(in crate::clusters) enum ClientRequest {
     GetPair(u16),
     /// GET of both keys of a slot's pair in a transaction.
     GetPairInMulti(u16),
+    /// Any command, of an application that checks the reply itself.
+    Line(String),
 }
 
 /// The kinds of clients.
@@ -175,6 +177,7 @@ impl ClientRequest {
             ["MULTI", &format!("{name} {tag}a"), &format!("{name} {tag}b"), "EXEC"].map(str::to_owned).to_vec()
         };
         let line = match self {
+            Self::Line(line) => line.clone(),
             Self::Get(subject) => subject.read_command(),
             Self::Set(subject, value) => format!("{} {value}", subject.command("SET", "HSET")),
             Self::Increment(subject) => format!("{} 1", subject.command("INCRBY", "HINCRBY")),
@@ -224,6 +227,7 @@ impl ClientRequest {
             | Self::IncrementPair(slot)
             | Self::GetPair(slot)
             | Self::GetPairInMulti(slot) => vec![*slot],
+            Self::Line(_) => Vec::new(),
         }
     }
 

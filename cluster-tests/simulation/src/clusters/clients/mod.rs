@@ -5,6 +5,7 @@ mod ask;
 mod history;
 pub(super) mod look_aside;
 mod queues;
+pub(super) mod sessions;
 
 use std::{
     pin::Pin,
@@ -323,11 +324,10 @@ impl Client {
                 State::Idle { until_ms: now.ms + PAUSE_MS }
             }
             Some(key) => {
-                node.worker
-                    .links
-                    .batch_mut(key)
-                    .into_iter()
-                    .for_each(|remote| std::mem::swap(&mut remote.local, &mut out));
+                if let Some(remote) = node.worker.links.batch_mut(key) {
+                    std::mem::swap(&mut remote.local, &mut out);
+                    remote.limit_to_first_slots(node.slots);
+                }
                 self.drive_remote(call, key, connection, node, application, now)
             }
         }

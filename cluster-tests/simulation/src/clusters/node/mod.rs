@@ -39,7 +39,7 @@ use rondache_protocol::{
         replicate::SlotPosition,
     },
     resp::value::Value,
-    slot::WholeDatabases,
+    slot::{SLOTS, WholeDatabases},
 };
 use rondache_runtime::{
     lifecycle::{
@@ -139,7 +139,7 @@ pub(super) struct SimNode {
     /// When the node started. Its regular work is due at fixed times after that.
     born_ms: u64,
     heartbeat_due_ms: u64,
-    slots: u16,
+    pub(super) slots: u16,
 }
 
 /// The bus address of a host's node.
@@ -199,6 +199,11 @@ impl SimNode {
         node.progress.register_worker(Arc::default(), worker_beat_ms.clone());
         let identity = node.cluster.identity;
         let (replication, outlets) = Replication::new(node.clone(), STREAMS_PER_PEER);
+        if options.has_sessions {
+            // A flush would wait for replicas of the slots that are not simulated.
+            (options.slots..SLOTS)
+                .for_each(|slot| node.store.with_slot_control(slot, |control| control.discard_data()));
+        }
         let addr = |port| SocketAddr::new(bus_addr(host).ip(), port);
         let me = MemberInfo {
             identity,

@@ -37,7 +37,7 @@ pub(super) use self::{
     faults::{Faults, Guarantee},
 };
 use super::{
-    clients::{Application, Client, History, Role, look_aside::LookAside},
+    clients::{Application, Client, History, Role, look_aside::LookAside, sessions::Sessions},
     lossy::LossyHost,
     node::{Now, SimNode},
     wires::{WireEvent, Wires},
@@ -97,6 +97,8 @@ pub(super) struct Options {
     pub(super) read_from: ReadFrom,
     /// Whether a shield rule protects all keys, and the clients run the cache-aside workload of [`LookAside`].
     pub(super) is_shielded: bool,
+    /// Whether the clients run the workload of [`Sessions`].
+    pub(super) has_sessions: bool,
     /// Whether the nodes keep files.
     pub(super) has_dir: bool,
     /// Whether the nodes have `expect-nodes 1`.
@@ -113,6 +115,11 @@ pub(super) struct Options {
 }
 
 impl Options {
+    /// Whether the clients run the usual workload, which [`History`] checks.
+    fn has_usual_clients(&self) -> bool {
+        !self.is_shielded && !self.has_sessions
+    }
+
     /// The slot that actually holds the keys whose hash tag maps to the slot `tagged`.
     pub(super) fn actual_slot_of_tag(&self, tagged: u16) -> u16 {
         if self.is_whole { 0 } else { tagged }
@@ -133,6 +140,7 @@ impl Default for Options {
             asks: Workload::One,
             read_from: ReadFrom::Owner,
             is_shielded: false,
+            has_sessions: false,
             has_dir: false,
             may_start_alone: false,
             lacks_memory: false,
@@ -224,6 +232,7 @@ pub(super) struct World {
     pub(super) reached: BTreeSet<CoveragePoint>,
     pub(super) history: History,
     pub(super) look_aside: LookAside,
+    pub(super) sessions: Sessions,
     pub(super) network: Network,
     lossy: Option<LossyHost>,
     pub(super) hosts: Vec<Host>,
@@ -260,6 +269,7 @@ impl World {
             reached: BTreeSet::new(),
             history: History::default(),
             look_aside: LookAside::default(),
+            sessions: Sessions::default(),
             network: Network::default(),
             lossy: None,
             hosts: Vec::new(),
@@ -285,8 +295,9 @@ impl World {
         self.faults = Faults::with_node_count(nodes);
         let now = self.now();
         let special = [Role::Consumer, Role::Consumer, Role::Caching];
-        let roles =
-            (0..self.options.clients).map(Role::Plain).chain(special.into_iter().filter(|_| !self.options.is_shielded));
+        let roles = (0..self.options.clients)
+            .map(Role::Plain)
+            .chain(special.into_iter().filter(|_| self.options.has_usual_clients()));
         self.clients = roles.map(|role| Client::new(role, now)).collect();
     }
 
@@ -419,7 +430,7 @@ impl World {
         self.reconnect_idle_clients();
         self.renew_keys_and_check_events();
         if self.are_clients_on
-            && !self.options.is_shielded
+            && self.options.has_usual_clients()
             && self.random.u64(..catalog::MEAN_CHANGE_INTERVAL_MS / STEP_MS) == 0
         {
             self.change_catalog();
@@ -487,8 +498,13 @@ impl World {
             return;
         }
         let now = self.now();
-        let application: &mut dyn Application =
-            if self.options.is_shielded { &mut self.look_aside } else { &mut self.history };
+        let application: &mut dyn Application = if self.options.is_shielded {
+            &mut self.look_aside
+        } else if self.options.has_sessions {
+            &mut self.sessions
+        } else {
+            &mut self.history
+        };
         for client in self.clients.iter_mut().filter(|client| client.host() == Some(host)) {
             if self.are_clients_on || !client.is_idle() {
                 client.make_progress(node, application, now, &mut self.random, &self.options);
