@@ -3,6 +3,7 @@
 use std::{
     io::{Read, Write},
     net::SocketAddr,
+    path::Path,
     process::{Command, Stdio},
 };
 
@@ -218,6 +219,127 @@ fn advised_commands_work_as_printed() {
     operator.mend(first, "status", "NO QUORUM");
     operator.mend(first, "doctor", "too few live members");
     call::<()>(&mut link, "SET a 1");
+}
+
+fn output_of(node: &NodeProcess, tool: &str) -> String {
+    let output = Command::new(binary()).args([tool, "--node", &node.addr().to_string()]).output().expect("it starts");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn commands_in(text: &str) -> Vec<&str> {
+    text.lines().filter(|line| line.starts_with("    rondache")).collect()
+}
+
+/// Runs a line in an empty folder, and checks that it makes no file there.
+fn paste(shell: &Path, line: &str) {
+    let folder = tempfile::tempdir().expect("a directory");
+    let line = line.replacen("rondache", &format!("'{}'", binary().display()), 1);
+    let output = programs::run(Command::new(shell).args(["-c", &line]).current_dir(&folder), b"");
+
+    let has_made_a_file = std::fs::read_dir(&folder).expect("a directory").next().is_some();
+    assert!(output.status.success() && !has_made_a_file, "{shell:?}: {line}: {output:?}");
+}
+
+fn cause_stampedes(link: &mut redis::Connection, prefix: &str) {
+    for key in (0..20).map(|number| format!("{prefix}{number}")) {
+        let mut stampede = redis::pipe();
+        (0..4).for_each(|_| _ = stampede.get(&key));
+        (0..4).for_each(|_| _ = stampede.set(&key, "value"));
+        stampede.exec(link).expect("no error");
+    }
+}
+
+#[test]
+fn rule_above_sessions_is_advised_only_once_they_are_set_apart() {
+    let node = NodeProcess::start_standalone(&["--threads", "1"]);
+    let mut link = node.connect();
+    (0..400).for_each(|number| call::<()>(&mut link, &format!("SET app:session:{number} ann EX 600")));
+    cause_stampedes(&mut link, "app:");
+
+    let text = output_of(&node, "advise");
+    assert!(text.contains("also cover `app:session:`") && commands_in(&text).is_empty(), "{text}");
+
+    call::<()>(&mut link, "SHIELD SET app:session: LEASE 0 JITTER 0");
+    assert_eq!(commands_in(&output_of(&node, "advise")).len(), 1);
+}
+
+#[test]
+fn no_shell_interprets_the_name_of_a_key() {
+    let node = NodeProcess::start_standalone(&["--threads", "1"]);
+    let mut link = node.connect();
+    let shells = Vec::from_iter(["sh", "bash", "zsh", "fish", "tcsh"].into_iter().filter_map(programs::find));
+
+    for prefix in [r"a\';touch x;#", "b\"$(touch x)`touch x`!x:", "c’;%PATH%&\u{202e}\\xff:", "{d,e} [f]?", "-p:"] {
+        cause_stampedes(&mut link, prefix);
+        let text = output_of(&node, "advise");
+        let [line] = commands_in(&text)[..] else { panic!("{text}") };
+        for shell in &shells {
+            redis::cmd("CONFIG").arg(&["SET", "shield-rules", ""]).exec(&mut link).expect("no error");
+            paste(shell, line);
+
+            let rule: redis::Value = redis::cmd("SHIELD").arg("GET").arg(prefix).query(&mut link).expect("no error");
+            assert_ne!(rule, redis::Value::Nil, "{shell:?}: {line}");
+        }
+
+        // PowerShell, cmd and terminals interpret some more characters.
+        assert!(line.is_ascii() && !line.contains(['%', '&', '$', '`', '!', '\'', ';']), "{line}");
+        assert!(!text.contains("touch x") && !text.contains('\u{202e}'), "{text}");
+        call::<()>(&mut link, "CONFIG RESETSTAT");
+    }
+}
+
+#[test]
+fn doctor_names_evicted_collections_and_one_keep_for_all_members() {
+    let flags =
+        ["--maxmemory", "16mb", "--threads", "1", "--replicas", "0", "--compression", "no", "--keep", "9 cart:"];
+    let mut cluster = ClusterProcess::start(2, &flags);
+    let node = &cluster.nodes[0];
+    let mut link = node.connect();
+
+    let mut collections = redis::pipe();
+    for number in 0..100 {
+        collections.sadd(format!("tag:{number}"), format!("page:{number}"));
+        collections.rpush(format!("jobs:{}:ready", String::from_iter((0..8).map(|_| fastrand::lowercase()))), 1);
+        collections.sadd(format!("page:{number}:likes"), 1);
+        collections.sadd(format!("x 0 y:{number}"), 1);
+    }
+    collections.exec(&mut link).expect("no error");
+
+    // Under this policy the pages push out most of the collections.
+    call::<()>(&mut link, "CONFIG SET maxmemory-policy allkeys-random");
+    let page = "x".repeat(30_000);
+    (0..3000).for_each(|number| call::<()>(&mut link, &format!("SET page:{number} {page} EX 3600")));
+
+    let text = output_of(node, "doctor");
+    assert!(text.contains("lists of `jobs:`, sets of `tag:`") && text.contains("a flush no longer finds"), "{text}");
+    assert!(text.contains("sets of `page:`") && text.contains("a prefix of their own"), "{text}");
+
+    let public = node.admin_get("/cluster").expect("a response").1;
+    let mut guest = node.connect();
+    call::<()>(&mut guest, "ACL SETUSER guest on >pw ~page:* +@all");
+    call::<()>(&mut guest, "AUTH guest pw");
+    for status in [public, call(&mut guest, "RONDACHE STATUS")] {
+        assert!(!status.contains("tag:") && !status.contains("cart:"), "{status}");
+    }
+
+    commands_in(&text).iter().filter(|line| line.contains("keep")).for_each(|line| paste(Path::new("sh"), line));
+    assert_eq!(call::<Vec<String>>(&mut link, "CONFIG GET keep")[1], "9 cart: jobs: tag:");
+    cluster.nodes[0].wait_until("keeps the tags", |node| !output_of(node, "doctor").contains("tag:"));
+}
+
+#[test]
+fn serialised_java_keys_get_the_advice_to_use_strings() {
+    let mut node = NodeProcess::start_standalone(&["--threads", "1"]);
+    let mut writes = redis::pipe();
+    for number in 100..600 {
+        writes.set([b"\xac\xed\x00\x05t\x00\x08", format!("page:{number}").as_bytes()].concat(), "value");
+    }
+    writes.exec(&mut node.connect()).expect("no error");
+
+    node.wait_until("has scanned its keys", |node| node.status()["hints"][0].is_object());
+    for tool in ["advise", "doctor"] {
+        assert!(output_of(&node, tool).contains("StringRedisTemplate"), "{tool}");
+    }
 }
 
 #[test]

@@ -123,10 +123,12 @@ impl<'a> Cache<'a> {
         }
         let is_tag = source.contains("tag:") || source.contains("conj:");
         if !is_tag && self.client.cmd(Cmd::new("SHIELD").arg("GET").arg(&template.head)).await? == Value::Null {
-            doubts.push(format!(
-                "{source:?} has no rule, so a slow load can store an old value. In redis-cli, send: SHIELD SET {:?}",
-                template.head
-            ));
+            // A rule for the empty prefix would also cover sessions and locks.
+            let remedy = match template.head.as_bytes() {
+                [] => "Give these keys a prefix, and that a rule.".to_owned(),
+                prefix => format!("In redis-cli, send: SHIELD SET \"{}\"", prefix.escape_ascii()),
+            };
+            doubts.push(format!("{source:?} has no rule, so a slow load can store an old value. {remedy}"));
         }
         Ok(doubts)
     }

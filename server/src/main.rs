@@ -50,7 +50,7 @@ const MERGED_KEYS_ENV_VAR: &str = "KEYS_DROPPED_BY_RONDACHE";
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     disable_nss_host_plugins();
-    let invocation = match cli::parse(env::args_os(), env::vars_os()) {
+    let invocation = match cli::parse(cli::arguments(), env::vars_os()) {
         Ok(invocation) => invocation,
         Err(ConfigError::Usage(usage)) => usage.exit(),
         Err(error) => {
@@ -141,7 +141,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     if finish_merge(&node)? {
         log_queue::flush();
         // To merge into another cluster, the node must restart. Do that with `exec`, so that no supervisor is needed.
-        let mut args = env::args_os();
+        let mut args = cli::arguments();
         let mut again = Command::new(env::current_exe()?);
         again.env(MERGED_KEYS_ENV_VAR, node.count_keys().owned.to_string());
         return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
@@ -161,7 +161,7 @@ fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
         let _ = rustix::process::setsid();
         return Ok(false);
     }
-    let (mut args, mut daemon) = (env::args_os(), Command::new(env::current_exe()?));
+    let (mut args, mut daemon) = (cli::arguments(), Command::new(env::current_exe()?));
     daemon
         .arg0(args.next().unwrap_or_default())
         .args(args)
@@ -177,7 +177,7 @@ fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
 /// Reads the configuration again at each signal. `configured` is the configuration at startup.
 async fn reload_config_on_signal(mut signal: Signal, node: Arc<Node>, mut configured: Settings, started_in: PathBuf) {
     while signal.recv().await.is_some() {
-        let read = Settings::from_sources_relative_to(&started_in, env::args_os(), env::vars_os());
+        let read = Settings::from_sources_relative_to(&started_in, cli::arguments(), env::vars_os());
         let reloaded = read.map_err(|error| error.to_string()).and_then(|mut read| {
             limits::default_memory_limits_from_container(&mut read);
             reload(&node, &configured, &read).map(|()| read)

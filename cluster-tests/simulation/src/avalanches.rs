@@ -11,6 +11,7 @@ const KEYS: u64 = 100_000;
 /// The commands that store and that read the key `K`, each separated by `|`. `T` stands for a TTL of 60 to 120 s.
 #[derive(Clone, Copy, Debug)]
 struct Workload {
+    /// Several prefixes, separated by blanks, share the keys.
     prefix: &'static str,
     store: &'static str,
     read: &'static str,
@@ -48,7 +49,8 @@ impl Site {
 
     /// Returns whether a reply was nil.
     fn send(&mut self, lines: &str, key: u64) -> bool {
-        let lines = lines.replace(" K", &format!(" {}{key}", self.workload.prefix));
+        let prefixes = Vec::from_iter(self.workload.prefix.split(' '));
+        let lines = lines.replace(" K", &format!(" {}{key}", prefixes[key as usize % prefixes.len()]));
         let lines = lines.replace(" T", &format!(" {}", self.random.u8(60..120)));
         lines.split('|').filter(|line| self.node.run(line) == "$-1|").count() > 0
     }
@@ -111,6 +113,55 @@ fn advised_commands_keep_the_peak_below_their_figures() {
         site.fill();
         let (next_peak, _) = site.peak_during(100);
         assert!(peak < this && next_peak < next, "{workload:?}: {peak} and {next_peak} after {avalanche}");
+    }
+}
+
+fn commands_of(avalanche: &Value) -> Vec<String> {
+    let advice = avalanche["advice"].as_array().expect("an avalanche");
+    let calls = advice.iter().filter_map(|it| serde_json::from_value(it["command"]["call"].clone()).ok());
+    calls.map(|words: Vec<String>| words.join(" ")).collect()
+}
+
+#[test]
+fn families_that_expire_together_get_jitter_and_no_other_key_does() {
+    let prefix = "brand: item: offer: page: price: stock: session: revoked_token:";
+    let mut site = Site::start(Workload { prefix, store: "SET K v EX 600", reads_per_ms: 4, ..PRICES });
+
+    let commands = commands_of(&site.avalanche());
+    let named = commands.iter().map(|command| command.split(' ').nth(2));
+    assert!(named.eq(prefix.split(' ').take(6).map(Some)), "{commands:?}");
+    commands.iter().for_each(|command| assert_eq!(site.node.run(command), "+OK|"));
+
+    site.node.run("SET revoked_token:1 1 EX 600");
+    assert_eq!(site.node.run("PTTL revoked_token:1"), ":600000|");
+    assert!(site.node.run("CONFIG GET ttl-jitter").ends_with("|10|"));
+    assert!(commands_of(&site.avalanche()).is_empty());
+}
+
+#[test]
+fn avalanche_gets_no_command_that_may_harm_or_hardly_helps() {
+    for workload in [
+        Workload { store: "SET K v EX 150", reads_per_ms: 2, ..PRICES },
+        Workload { prefix: "app: app:revoked:", ..PRICES },
+        Workload { store: "SET K v EX 600|SET K:banned 1 EX 600", ..PRICES },
+        Workload { prefix: ":1:", ..PRICES },
+        Workload { prefix: "", ..PRICES },
+    ] {
+        let mut site = Site::start(workload);
+        // Less time is left for early loads.
+        site.node.now_ms += 35_000;
+
+        let avalanche = site.avalanche();
+        assert!(commands_of(&avalanche).is_empty(), "{workload:?}: {avalanche}");
+    }
+}
+
+#[test]
+fn integers_count_once_their_prefix_is_named() {
+    let mut site = Site::start(Workload { store: "SET K 990 EX 90", ..PRICES });
+    for (keys, is_announced) in [("page:", false), ("all", false), ("price:", true)] {
+        site.node.run(&format!("CONFIG SET ttl-jitter-keys {keys}"));
+        assert_eq!(site.avalanche().is_object(), is_announced, "{keys}");
     }
 }
 

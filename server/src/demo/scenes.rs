@@ -232,7 +232,7 @@ impl DemoCluster {
         }
         print_line(format_args!(
             "\nThe worst second had {} queries without jitter, and {} with it.\nLonger TTLs need less jitter. \
-             This gives your own keys 10 %: CONFIG SET ttl-jitter-keys all",
+             This gives the keys of one prefix 10 %: CONFIG SET ttl-jitter-keys price:",
             peaks[0], peaks[1]
         ));
         Ok(())

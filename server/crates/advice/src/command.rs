@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::quoting::{ESCAPED_FLAG, quote};
+
 /// A command that carries out a piece of advice.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -38,7 +40,7 @@ impl AdvisedCommand {
         Self::CallAll(["CONFIG", "SET", "maxmemory", &format!("{mebibytes}mb")].map(str::to_owned).into())
     }
 
-    /// The line for a shell. `target` has the flags with which a tool reaches a node and logs in.
+    /// The line for any shell. `target` has the flags with which a tool reaches a node and logs in.
     pub fn line(&self, target: &[String]) -> String {
         let (tool, target, arguments): (_, _, &[String]) = match self {
             Self::Call(words) => (" call", target, words),
@@ -50,19 +52,13 @@ impl AdvisedCommand {
             Self::Forget { members, is_forced: true } => (" forget --force", target, members),
             Self::AwaitHealth => (" status --wait", target, &[]),
         };
-        target.iter().chain(arguments).fold(format!("rondache{tool}"), |line, word| line + " " + &quote(word))
-    }
-}
 
-/// Key names are untrusted, so no character may keep its meaning for a shell, or for a terminal.
-fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b":_-./@,".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        word.to_owned()
-    } else if !word.contains(char::is_control) {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    } else {
-        let escape = |byte| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
-        format!("$'{}'", String::from_iter(word.bytes().map(escape)))
+        // A name must not be taken for one of the tool's flags.
+        let looks_like_flag = !matches!(self, Self::Join(_)) && arguments.iter().any(|word| word.starts_with('-'));
+        let end_of_flags = looks_like_flag.then(|| "--".to_owned());
+
+        let words = target.iter().chain(&end_of_flags).chain(arguments);
+        let rest = words.fold(tool.to_owned(), |line, word| line + " " + &quote(word));
+        if rest.contains('\\') { format!("rondache {ESCAPED_FLAG}{rest}") } else { format!("rondache{rest}") }
     }
 }

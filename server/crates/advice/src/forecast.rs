@@ -24,7 +24,8 @@ const USUAL_RATE_FACTOR: f64 = 2.0;
 const SURPLUS_SAMPLES_MIN: f64 = 20.0;
 /// A peak is an average over a second or more, and over this many samples if there are enough.
 const PEAK_SAMPLES: usize = 150;
-const AVALANCHES_MAX: usize = 3;
+/// A family has a part in an avalanche only with at least this many sampled keys that are read.
+const FAMILY_SAMPLES_MIN: usize = 8;
 const CHART_STEPS: u64 = 120;
 
 /// The coming expirations of cached values in the whole cluster.
@@ -62,8 +63,22 @@ pub struct Avalanche {
     pub(crate) ttl_ms: u64,
     #[serde(skip)]
     pub(crate) can_load_early: bool,
+    /// The families that cause it, as far as they have a prefix and the user may see them.
+    #[serde(skip)]
+    pub(crate) causes: Vec<Cause>,
     /// The warning, and what to do.
     pub advice: Vec<Recommendation>,
+}
+
+/// One family's part in an avalanche.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Cause {
+    pub(crate) prefix: String,
+    pub(crate) keys: f64,
+    /// The keys' median TTL.
+    pub(crate) ttl_ms: u64,
+    /// The family's part of the peak.
+    pub(crate) loads_per_s: f64,
 }
 
 /// A sampled key, which stands for `weight` keys.
@@ -134,6 +149,35 @@ impl Timeline {
         })
     }
 
+    /// The samples that expire in an avalanche.
+    fn samples_in(&self, avalanche: &Avalanche) -> &[Sample] {
+        let first = self.samples.partition_point(|it| it.key.due_ms < avalanche.from_ms);
+        let end = self.samples.partition_point(|it| it.key.due_ms <= avalanche.until_ms);
+        &self.samples[first..end]
+    }
+
+    /// This family's part in an avalanche of `all_loads`. `None`: its keys expire hardly faster than at any other time.
+    fn part_in(&self, avalanche: &Avalanche, all_loads: f64, prefix: &str) -> Option<Cause> {
+        let inside = self.samples_in(avalanche);
+        let loads = expected_loads(inside);
+
+        let span_s = (avalanche.until_ms - avalanche.from_ms).max(1000) as f64 / 1000.0;
+        let is_unusual = loads >= USUAL_RATE_FACTOR * steady_loads_per_s(&self.samples) * span_s;
+        let has_enough_samples = inside.iter().filter(|it| it.load_ms.is_some()).count() >= FAMILY_SAMPLES_MIN;
+        if !is_unusual || !has_enough_samples {
+            return None;
+        }
+
+        let mut ttls_ms = Vec::from_iter(inside.iter().map(|it| it.key.ttl_ms));
+        ttls_ms.sort_unstable();
+        Some(Cause {
+            prefix: prefix.to_owned(),
+            keys: inside.iter().map(|it| it.weight).sum(),
+            ttl_ms: ttls_ms[ttls_ms.len() / 2].into(),
+            loads_per_s: avalanche.loads_per_s as f64 * loads / all_loads,
+        })
+    }
+
     fn chart(&self, avalanches: &[Avalanche], now_ms: u64) -> Vec<Step> {
         let last_ms = avalanches.iter().map(|avalanche| avalanche.until_ms).max();
         let Some(last_ms) = last_ms.or(self.samples.last().map(|sample| sample.key.due_ms)) else { return Vec::new() };
@@ -166,6 +210,10 @@ fn loads_per_s_at(avalanches: &[Avalanche], at_ms: u64) -> u64 {
     avalanches.iter().filter(|it| (it.from_ms..it.until_ms + 1000).contains(&at_ms)).map(|it| it.loads_per_s).sum()
 }
 
+fn expected_loads(samples: &[Sample]) -> f64 {
+    samples.iter().filter(|it| it.load_ms.is_some()).map(|it| it.weight).sum()
+}
+
 /// The loads that these keys would cause if their deadlines were spread evenly.
 fn steady_loads_per_s(samples: &[Sample]) -> f64 {
     let cycle_ms = |key: ExpiringKey| Some(f64::from(key.ttl_ms.max(1)) + f64::from(key.idle_ms?));
@@ -185,6 +233,20 @@ fn peak_loads_per_s(samples: &[Sample]) -> f64 {
     times_ms.iter().enumerate().filter_map(rate_from).fold(0.0, f64::max)
 }
 
+/// The largest avalanche that some families make together. `parts` must be sorted by prefix.
+fn avalanche_of(parts: &[&Expirations], loads_per_s_min: f64) -> Option<Avalanche> {
+    let timeline = Timeline::new(parts);
+    let avalanche = timeline.largest_avalanche(loads_per_s_min)?;
+    let all_loads = expected_loads(timeline.samples_in(&avalanche));
+
+    let causes = parts
+        .chunk_by(|a, b| a.prefix == b.prefix)
+        .filter(|family| !family[0].prefix.is_empty())
+        .filter_map(|family| Timeline::new(family).part_in(&avalanche, all_loads, &family[0].prefix))
+        .collect();
+    Some(Avalanche { causes, ..avalanche })
+}
+
 /// Returns the timeline of all cached values, and the avalanches, the highest peak first.
 fn find_avalanches<'a>(
     parts: impl Iterator<Item = &'a Expirations>,
@@ -195,31 +257,30 @@ fn find_avalanches<'a>(
     parts.iter().for_each(|part| families.entry(&part.prefix).or_default().push(part));
     let (mut avalanches, mut calm) = (Vec::new(), Vec::new());
     for (prefix, parts) in families {
-        match Timeline::new(&parts).largest_avalanche(loads_per_s_min) {
+        match avalanche_of(&parts, loads_per_s_min) {
             Some(avalanche) => avalanches.push(Avalanche { prefix: prefix.to_owned(), ..avalanche }),
             None => calm.extend(parts.into_iter().filter(|part| !part.has_load_limit)),
         }
     }
     // Families that are harmless alone may expire together.
-    avalanches.extend(Timeline::new(&calm).largest_avalanche(loads_per_s_min));
+    avalanches.extend(avalanche_of(&calm, loads_per_s_min));
     avalanches.sort_by_key(|avalanche| std::cmp::Reverse(avalanche.loads_per_s));
     (Timeline::new(&parts), avalanches)
 }
 
 impl Forecast {
     /// Makes the forecast from the expirations of all members.
-    pub fn new<'a>(parts: impl Iterator<Item = &'a Expirations> + Clone, context: &ReportContext<'_>) -> Self {
-        let (all, mut avalanches) = find_avalanches(parts.clone(), LOADS_PER_S_MIN);
+    pub fn new<'a>(parts: impl Iterator<Item = &'a Expirations>, context: &ReportContext<'_>) -> Self {
+        let (all, mut avalanches) = find_avalanches(parts, LOADS_PER_S_MIN);
         let steps = all.chart(&avalanches, context.now_ms);
-        avalanches.truncate(AVALANCHES_MAX);
+
+        let may_see = |prefix: &str| (context.may_see)(&format!("{prefix}*"));
         for avalanche in &mut avalanches {
-            if !(context.may_see)(&format!("{}*", avalanche.prefix)) {
+            if !may_see(&avalanche.prefix) {
                 avalanche.prefix.clear();
             }
-            let sampled = parts.clone().filter(|part| part.has_exempt_keys).map(|part| part.prefix.as_bytes());
-            let mut exempt = sampled.chain(context.exempt_prefixes.iter().copied());
-            let has_exempt_keys = exempt.any(|prefix| prefix.starts_with(avalanche.prefix.as_bytes()));
-            avalanche.advice = remedies::advise(avalanche, has_exempt_keys, context);
+            avalanche.causes.retain(|cause| may_see(&cause.prefix));
+            avalanche.advice = remedies::advise(avalanche, context);
         }
         Self { steps, avalanches }
     }

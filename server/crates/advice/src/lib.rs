@@ -10,6 +10,7 @@
 
 mod command;
 mod forecast;
+mod quoting;
 mod remedies;
 mod sentences;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     command::AdvisedCommand,
     forecast::{Avalanche, Forecast},
+    quoting::{ESCAPED_FLAG, show_name, unescape},
     sentences::{format_bytes, format_count, format_percent, suggests_other_than_cached_values},
 };
 
@@ -308,8 +310,10 @@ pub struct ReportContext<'a> {
     pub exempt_prefixes: Vec<&'a [u8]>,
     /// The setting `ttl-jitter`.
     pub ttl_jitter_percent: u8,
-    /// The end of `ttl-jitter-keys`, such as `" except session:"`. `None`: the user may not see all keys.
-    pub jitter_exceptions: Option<String>,
+    /// The setting `ttl-jitter-min`.
+    pub ttl_jitter_min_ms: u64,
+    /// The families that have sessions, markers or counters, or whose names suggest that.
+    pub sensitive_prefixes: Vec<&'a str>,
     /// The Unix time.
     pub now_ms: u64,
     /// The flags of one more node.

@@ -2,7 +2,9 @@
 
 use rondache_vocabulary::shield::rules::Options;
 
-use super::{Advice, AdvisedCommand, KeyFamilyStats, Recommendation, ReportContext, Scenario, ScenarioSize, Severity};
+use super::{
+    Advice, AdvisedCommand, KeyFamilyStats, Recommendation, ReportContext, Scenario, ScenarioSize, Severity, show_name,
+};
 
 /// A change is worth its cost if it raises the hit ratio by at least this much.
 const HIT_RATIO_GAIN_MIN: f64 = 0.01;
@@ -213,7 +215,25 @@ fn stampede_advice(family: &KeyFamilyStats, reader: &ReportContext<'_>) -> Optio
     let present = reader.rules.applying_rule(0, prefix.as_bytes()).map(|rule| rule.options).unwrap_or_default();
     let jitter_percent = (reader.jitter_percent)(prefix).unwrap_or(reader.ttl_jitter_percent);
     let options = (reader.show_options)(&Options { lease_ms: None, jitter_percent, ..present });
+
+    if let Some(covered) = sessions_below(prefix, reader) {
+        let name = if (reader.may_see)(&format!("{covered}*")) { show_name(covered) } else { "…".to_owned() };
+        let text =
+            format!("{text} It would also cover `{name}`, so first give that prefix a rule with LEASE 0 JITTER 0.");
+        return Some(recommendation(level, text, None));
+    }
     Some(recommendation(level, text, Some(AdvisedCommand::call("SHIELD SET", prefix, &options))))
+}
+
+/// A family that is named like sessions or locks, and that a rule for `prefix` would cover.
+fn sessions_below<'a>(prefix: &str, reader: &ReportContext<'a>) -> Option<&'a str> {
+    let is_set_apart = |family: &[u8]| {
+        let rule_len = reader.rules.matching_rule(family).map(|rule| rule.prefix.len());
+        rule_len.max(reader.rules.keep.prefix_len(0, family)) > Some(prefix.len())
+    };
+
+    let mut below = reader.sensitive_prefixes.iter().copied().filter(|family| family.starts_with(prefix));
+    below.find(|family| suggests_other_than_cached_values(family.as_bytes()) && !is_set_apart(family.as_bytes()))
 }
 
 fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Recommendation> {
@@ -238,7 +258,7 @@ fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Reco
 }
 
 fn family_display_name(family: &KeyFamilyStats) -> String {
-    if family.name == "*" { "`*` (keys without a family)".to_owned() } else { format!("`{}`", family.name) }
+    if family.name == "*" { "`*` (keys without a family)".to_owned() } else { format!("`{}`", show_name(&family.name)) }
 }
 
 fn ordinal_phrase(number: usize) -> String {

@@ -24,7 +24,8 @@ fn advice_for(shape: ClusterShape, member: NodeObservation, families: &[sample::
         rules: &Rules::new([(b"safe:"[..].into(), Options::default())], &Rules::default()),
         show_options: |_| String::new(),
         jitter_percent: &|_| None,
-        jitter_exceptions: None,
+        ttl_jitter_min_ms: 10_000,
+        sensitive_prefixes: Vec::new(),
         ttl_jitter_percent: 10,
         exempt_prefixes: Vec::new(),
         now_ms: 0,
@@ -124,7 +125,10 @@ fn families_are_named_only_to_those_who_may_see_them() {
         lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[rondache call SHIELD SET user:]"),
         "{lines:?}"
     );
-    assert!(lines[2].ends_with("[rondache call SHIELD SET '$(x):']") && lines.len() == 3, "{lines:?}");
+    assert!(
+        lines[2].ends_with(r#"[rondache --escaped call SHIELD SET "\x24\x28x\x29:"]"#) && lines.len() == 3,
+        "{lines:?}"
+    );
     assert!(advice.hidden_families == 1 && !serde_json::to_string(&advice).unwrap().contains("secret"));
 }
 

@@ -4,7 +4,7 @@
 use std::fmt::{self, Write as _};
 
 use rondache_advice::{
-    Advice, KeyFamilyStats, Recommendation, ScenarioSize, format_bytes, format_count, format_percent,
+    Advice, KeyFamilyStats, Recommendation, ScenarioSize, format_bytes, format_count, format_percent, show_name,
 };
 use rondache_status::{ClusterStatus, problems::Problem};
 
@@ -77,6 +77,7 @@ fn render_advice(advice: &Advice, target: &Target) -> Result<String, fmt::Error>
     if !advice.silent_members.is_empty() {
         writeln!(out, "Left out, because they have not answered: {}\n", advice.silent_members.join(", "))?;
     }
+    avalanche_advice(advice).for_each(|it| out += &(render_recommendation(it, target) + "\n"));
     match &advice.lacking {
         Some(lacking) => writeln!(out, "{lacking}\n")?,
         None => {
@@ -105,11 +106,7 @@ fn render_advice(advice: &Advice, target: &Target) -> Result<String, fmt::Error>
     if advice.hidden_families > 0 {
         writeln!(out, "Families that this user may not read: {}\n", advice.hidden_families)?;
     }
-    advice
-        .advice
-        .iter()
-        .chain(avalanche_advice(advice))
-        .for_each(|it| out += &(render_recommendation(it, target) + "\n"));
+    advice.advice.iter().for_each(|it| out += &(render_recommendation(it, target) + "\n"));
     out.pop();
     Ok(out)
 }
@@ -130,7 +127,7 @@ fn family_row(family: &KeyFamilyStats) -> [String; 8] {
     let share =
         |keys: u64| (keys * 100).checked_div(family.keys).map_or_else(String::new, |share| format!("{share} %"));
     [
-        family.name.clone(),
+        show_name(&family.name),
         format_count(family.keys),
         format_bytes(family.bytes),
         format_count(family.hits),

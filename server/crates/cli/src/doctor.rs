@@ -13,6 +13,7 @@ use std::{
 
 use rondache_status::{
     ClusterStatus, MemberState, MemberStatus,
+    evictions::Evictions,
     problems::{Growth, Problem, diagnose_cluster, problem},
 };
 
@@ -47,17 +48,20 @@ pub fn run(target: &Target) -> Result<(), DoctorError> {
     let mut found: Vec<(String, Problem)> =
         diagnose_cluster(&status).into_iter().map(|problem| ("cluster".to_owned(), problem)).collect();
     let mut hints = BTreeSet::from_iter(status.hints.iter().cloned());
+    let mut evictions = status.evictions.clone();
     let members: Vec<&MemberStatus> = status.known_members().map(|(_, member)| member).collect();
     for (at, member) in members.iter().enumerate() {
         if io::stderr().is_terminal() {
             let _ = write!(io::stderr(), "checking {} of {}\r", at + 1, members.len());
         }
         found.extend(
-            check_member(target, &status, member, &mut hints)
+            check_member(target, &status, member, &mut hints, &mut evictions)
                 .into_iter()
                 .map(|problem| (status.unique_name(member), problem)),
         );
     }
+    hints.extend(evictions.hints());
+
     // Members that have the same problem share a paragraph.
     let mut problems: BTreeMap<Problem, Vec<String>> = BTreeMap::new();
     found.into_iter().for_each(|(name, problem)| problems.entry(problem).or_default().push(name));
@@ -84,6 +88,7 @@ fn check_member(
     first: &ClusterStatus,
     member: &MemberStatus,
     hints: &mut BTreeSet<Problem>,
+    evictions: &mut Evictions,
 ) -> Vec<Problem> {
     let ports = member.addrs.for_clients(target.tls.is_some()).into_iter().flat_map(|addrs| {
         [("clients", addrs.main), ("cluster clients", addrs.redirect), ("reads from replicas", addrs.replica)]
@@ -109,6 +114,7 @@ fn check_member(
             }
             problems.extend(status.problems);
             hints.extend(status.hints);
+            evictions.merge(status.evictions);
         }
         Err(_) if is_dead => {}
         Err(error @ ClientError::OtherKindOfPort { .. }) => problems.push(problem(

@@ -13,7 +13,7 @@ pub mod status;
 mod tls;
 pub mod transfer;
 
-use std::{ffi::OsString, net::Ipv6Addr, path::PathBuf, time::Duration};
+use std::{ffi::OsString, net::Ipv6Addr, os::unix::ffi::OsStringExt, path::PathBuf, time::Duration};
 
 use clap::{
     Arg, ArgAction, ArgMatches, Command,
@@ -22,6 +22,7 @@ use clap::{
     value_parser,
 };
 use clap_complete::Shell;
+use rondache_advice::{ESCAPED_FLAG, unescape};
 use rondache_config::{ConfigError, cli as serve_cli, env, redis, secret_file::SecretFile, settings::Settings, sizes};
 use rondache_request::REDIS_VERSION;
 use rondache_status::{MemberStatus, problems::AdvisedCommand};
@@ -118,6 +119,19 @@ pub struct TargetTls {
     pub identity: Option<(PathBuf, PathBuf)>,
     /// The name in the node's certificate. `None`: the host of its address.
     pub name: Option<String>,
+}
+
+/// The process's command line. If its first argument is `--escaped`, as in some advised commands, each `\xNN` in the
+/// others stands for a byte.
+pub fn arguments() -> impl Iterator<Item = OsString> {
+    let mut args = Vec::from_iter(std::env::args_os());
+    if args.get(1).is_some_and(|first| first == ESCAPED_FLAG) {
+        args.remove(1);
+        for arg in &mut args[1..] {
+            *arg = OsString::from_vec(unescape(arg.as_encoded_bytes()));
+        }
+    }
+    args.into_iter()
 }
 
 /// Parses a command line, which starts with the program's name, and the environment.
@@ -395,6 +409,7 @@ fn clap_command() -> Command {
         .args(target_args());
     let call = Command::new("call")
         .about("Send a Redis command to one node, or to each")
+        .after_help(r"After 'rondache --escaped call', each \xNN in an argument stands for a byte.")
         .arg(Arg::new("all").long("all").action(ArgAction::SetTrue).help("To each live member, in turn"))
         .args(target_args())
         .arg(Arg::new("words").value_name("COMMAND").required(true).num_args(1..).trailing_var_arg(true));
@@ -513,7 +528,7 @@ mod tests {
     #[test]
     fn habits_of_other_tools_work_or_get_a_tip() {
         let Ok(Invocation::Doctor(target)) = parsed(&["doctor", "-h", "::1", "-p", "7", "-a", "pw"]) else { panic!() };
-        assert_eq!(target.advise(&AdvisedCommand::Leave).trim(), "rondache leave --node '[::1]:7' --askpass");
+        assert_eq!(target.advise(&AdvisedCommand::Leave).trim(), r#"rondache leave --node "[::1]:7" --askpass"#);
         let escaped = parsed(&["call", "-p", "7", "--", "GET", "-h"]);
         assert!(matches!(escaped, Ok(Invocation::Order(AdminCommand::Call { words, .. })) if words == ["GET", "-h"]));
         for (args, text) in [

@@ -155,9 +155,19 @@ pub fn signing_advice(file: &str, key: &str, authority: Option<&str>, hosts: &[&
     )
 }
 
-/// Quotes a text for a shell, if it needs that.
+/// Quotes a setting's value for another program's command line, in sh, bash, zsh, fish or csh.
 #[must_use]
 pub fn shell_word(text: &str) -> String {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-=:,".contains(&byte));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    if is_plain {
+        return text.to_owned();
+    }
+
+    // Within single quotes fish interprets a backslash, and csh a `!`. So these stand outside, as a quote does.
+    let quoted = text.chars().map(|character| match character {
+        '\'' | '\\' | '!' => format!(r"'\{character}'"),
+        _ if character.is_control() => "?".to_owned(),
+        _ => character.to_string(),
+    });
+    format!("'{}'", String::from_iter(quoted))
 }

@@ -3,6 +3,7 @@
 //!
 //! This crate holds only plain data, so the command line can read it without a node.
 
+pub mod evictions;
 pub mod problems;
 pub mod survey;
 
@@ -91,6 +92,9 @@ pub struct ClusterStatus {
     pub growth: Option<problems::Growth>,
     /// Observations that are problems for some applications only.
     pub hints: Vec<Problem>,
+    /// The collections that the node has evicted. It names keys, so only `RONDACHE STATUS` fills it, for its user.
+    #[serde(default)]
+    pub evictions: evictions::Evictions,
 }
 
 /// The state of a member.
@@ -341,6 +345,7 @@ impl ClusterStatus {
             problems: Vec::new(),
             growth: None,
             hints: Vec::new(),
+            evictions: evictions::Evictions::default(),
         }
     }
 

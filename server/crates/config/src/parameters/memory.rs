@@ -7,7 +7,10 @@ use super::{
     Parameter, ValueFormat,
     cluster_texts::{read_databases, show_databases},
 };
-use crate::{settings::EvictionPolicy, shield};
+use crate::{
+    settings::{EvictionPolicy, Settings},
+    shield,
+};
 
 const EVICTION_POLICY_NAMES: [&str; EvictionPolicy::ALL_WITH_NAMES.len()] = {
     let mut names = [""; EvictionPolicy::ALL_WITH_NAMES.len()];
@@ -37,9 +40,14 @@ fn read_keep_setting(text: &str) -> Result<EvictionExemptions, String> {
     Ok(keep)
 }
 
-fn show_keep_setting(keep: &EvictionExemptions) -> String {
-    let databases = (keep.databases != 0).then(|| show_databases(WholeDatabases::from_bits(keep.databases)));
-    Vec::from_iter(databases.into_iter().chain(keep.prefixes.iter().cloned())).join(" ")
+impl Settings {
+    /// The setting `keep`, as `CONFIG GET` shows it.
+    #[must_use]
+    pub fn keep_text(&self) -> String {
+        let EvictionExemptions { databases, prefixes } = &self.keep;
+        let databases = (*databases != 0).then(|| show_databases(WholeDatabases::from_bits(*databases)));
+        Vec::from_iter(databases.into_iter().chain(prefixes.iter().cloned())).join(" ")
+    }
 }
 
 pub(super) const PARAMETERS: &[Parameter] = &[
@@ -68,7 +76,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
     Parameter::text(
         "keep",
         ValueFormat::Text("databases and prefixes, separated by blanks"),
-        |s| show_keep_setting(&s.keep),
+        Settings::keep_text,
         |s, text| read_keep_setting(text).map(|keep| (s.shield.keep, s.keep) = (keep.clone(), keep)),
         "The keys that are [never evicted](memory.md#kept-keys): `8-9 session:`. Numbers and ranges are databases. Any \
          other word is a prefix of keys, in every database. Kept keys still expire, without jitter, and may fill half \

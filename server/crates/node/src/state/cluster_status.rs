@@ -43,8 +43,17 @@ impl Node {
         status.hints.extend(self.settings.load().shield.iter().flat_map(shield_hints::of_rule));
         if self.store.has_evicted_non_cache_data() && self.settings.load().keep.is_empty() {
             status.hints.push(problem(
-                "lists, streams or keys without a TTL have been evicted".to_owned(),
+                "strings or hashes without a TTL have been evicted".to_owned(),
                 "if they are jobs or sessions, name their databases or prefixes in the setting 'keep'",
+            ));
+        }
+        if self.store.sampler().has_java_keys() {
+            status.hints.push(problem(
+                "some keys are named by serialised Java objects, as RedisTemplate does by default. They have no readable \
+                 prefix, so the forecast finds no family for them, and rules, 'keep' and INVALIDATE miss them"
+                    .to_owned(),
+                "use string keys: StringRedisTemplate, or setKeySerializer(RedisSerializer.string()). The application then \
+                 no longer finds its present keys: expect their loads, and move sessions and other data first",
             ));
         }
         let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());

@@ -29,8 +29,15 @@ use rondache_protocol::{
     command::{self, keys_of},
 };
 use rondache_request::args::OwnedArgs;
-use rondache_status::survey::{KeyFacts, MemberDetails, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage};
-use rondache_store::{DATABASES, sample::Expirations, shield::rules::Rule};
+use rondache_status::{
+    evictions::Evictions,
+    survey::{KeyFacts, MemberDetails, RecentTraffic, RuleCounts, SlowCommand, SurveyMessage},
+};
+use rondache_store::{
+    DATABASES,
+    sample::{Expirations, KeyPurpose},
+    shield::rules::Rule,
+};
 use rondache_system::clock;
 use tokio::sync::{mpsc, oneshot};
 
@@ -143,6 +150,27 @@ pub fn may_read_slow_log(user: &User) -> bool {
     user.check(&Call::new(index, &args.as_args(), 0)).is_ok()
 }
 
+fn key_purpose(settings: &Settings, db: usize, key: &[u8]) -> KeyPurpose {
+    let named = settings.ttl_jitter_keys.matching_rule(key);
+    let deciding = named.into_iter().chain(settings.shield.matching_rule(key)).max_by_key(|rule| rule.prefix.len());
+    let is_exempt = deciding.is_some_and(|rule| rule.options.jitter_percent == 0 && rule.options.lease_ms == Some(0));
+
+    if is_exempt || settings.keep.has(db, key) || suggests_other_than_cached_values(key) {
+        return KeyPurpose::Exempt;
+    }
+
+    // `all` says nothing about integers: rate limits are safe under it, because their EXPIRE gets no jitter.
+    let is_named = named.is_some_and(|rule| !rule.prefix.is_empty() && rule.options.jitter_percent > 0);
+    if is_named { KeyPurpose::Cached } else { KeyPurpose::Unknown }
+}
+
+/// The families with keys that need their whole TTL. Names count too, because a few markers may have no sampled key.
+fn sensitive_prefixes(member: &MemberDetails) -> impl Iterator<Item = &str> {
+    let sampled = member.expirations.iter().filter(|family| family.has_exempt_keys).map(|family| &*family.prefix);
+    let names = member.families.iter().map(|family| &*family.prefix);
+    sampled.chain(names.filter(|name| suggests_other_than_cached_values(name.as_bytes())))
+}
+
 fn slow_command(LoggedCommand { time_s, amount, args, .. }: LoggedCommand) -> Option<SlowCommand> {
     let spec = command::spec(command::lookup(args.first()?)?);
     let keys = keys_of(spec, args.len(), |index| args.get(index).map_or(&[][..], Vec::as_slice)).unwrap_or_default();
@@ -201,14 +229,31 @@ impl Node {
     /// sessions are no such values. The caller must not hold any shard.
     pub fn expirations(&self) -> Vec<Expirations> {
         let settings = self.settings.load();
-        let is_exempt = |db, key: &[u8]| {
-            let rules = [&settings.shield, &settings.ttl_jitter_keys].map(|rules| rules.matching_rule(key));
-            let rule = rules.into_iter().flatten().rev().max_by_key(|rule| rule.prefix.len());
-            settings.keep.has(db, key)
-                || suggests_other_than_cached_values(key)
-                || rule.is_some_and(|rule| rule.options.jitter_percent == 0 && rule.options.lease_ms == Some(0))
-        };
-        self.store.expirations(&settings.shield, &is_exempt, clock::unix_ms())
+        self.store.expirations(&settings.shield, &|db, key| key_purpose(&settings, db, key), clock::unix_ms())
+    }
+
+    /// The collections that this node has evicted lately, and still does not keep. The caller must not hold any shard.
+    pub fn evictions(&self, user: &User) -> Evictions {
+        let settings = self.settings.load();
+        let mut evicted = self.store.evicted_prefixes(clock::unix_ms());
+        evicted.retain(|it| !settings.keep.has(it.db, it.prefix.as_bytes()));
+        if evicted.is_empty() {
+            return Evictions::default();
+        }
+
+        let may_see = |prefix: &String| may_read(user, None, format!("{prefix}*").as_bytes());
+        let keep = settings.keep.prefixes.iter().all(may_see).then(|| settings.keep_text());
+        let mut report = Evictions { keep, ..Evictions::default() };
+
+        let shares = self.store.memory_shares(&Vec::from_iter(evicted.iter().map(|it| it.prefix.as_str())));
+        for (evicted, share) in evicted.into_iter().zip(shares.unwrap_or_default()) {
+            let prefix = if may_see(&evicted.prefix) { evicted.prefix } else { String::new() };
+            let reported = report.prefixes.entry(prefix).or_default();
+            reported.kinds.insert(evicted.kind.name().to_owned());
+            reported.share = share.all;
+            reported.values_share = share.values;
+        }
+        report
     }
 
     fn own_survey_details(&self) -> MemberDetails {
@@ -327,8 +372,6 @@ impl Node {
         let settings = self.settings.load();
         let observed: Vec<NodeObservation> = gathered.members.iter().map(|member| member.observed).collect();
         let mut advice = Advice::predict(self.cluster_shape(), &observed);
-        let named = format!(" {}", shield::show_jitter_keys(&settings.ttl_jitter_keys));
-        let exceptions = named.find(" except ").map_or("", |at| &named[at..]);
         let exempt = settings.ttl_jitter_keys.iter().filter(|rule| rule.options.jitter_percent == 0);
         let kept = settings.keep.prefixes.iter().map(String::as_bytes);
         let (join_flags, join_hint) = self.next_node();
@@ -339,7 +382,8 @@ impl Node {
             jitter_percent: &|prefix| settings.named_jitter_percent(0, prefix.as_bytes()),
             ttl_jitter_percent: settings.ttl_jitter_percent,
             exempt_prefixes: exempt.map(|rule| &*rule.prefix).chain(kept).collect(),
-            jitter_exceptions: may_read(user, None, b"*").then(|| exceptions.to_owned()),
+            ttl_jitter_min_ms: settings.ttl_jitter_min_ms,
+            sensitive_prefixes: gathered.members.iter().flat_map(|member| sensitive_prefixes(member)).collect(),
             now_ms: clock::unix_ms(),
             join_flags,
             join_hint: &join_hint,

@@ -117,7 +117,7 @@ pub enum StartError {
          run as the directory's owner (docker run --user), or set --dir (RONDACHE_DIR) to another directory"
     )]
     Dir {
-        /// The directory's path.
+        /// The directory's path, quoted for a shell.
         dir: String,
         /// The id of the operating system's user that runs the node.
         user: u32,
@@ -312,7 +312,7 @@ pub fn enter_dir(settings: &Settings) -> Result<(), StartError> {
     let is_chosen = settings.cluster.configured.contains(&"dir");
     let check = |()| if is_chosen { Ok(rustix::fs::access(".", Access::WRITE_OK)?) } else { Ok(()) };
     std::env::set_current_dir(&settings.dir).and_then(check).map_err(|source| StartError::Dir {
-        dir: settings.dir.clone(),
+        dir: rondache_config::tls::shell_word(&settings.dir),
         user: rustix::process::getuid().as_raw(),
         source,
     })
@@ -536,7 +536,7 @@ fn log_differences_from_redis(settings: &Settings) {
     if settings.ttl_jitter_percent > 0 && settings.ttl_jitter_keys.is_empty() {
         tracing::info!(
             "SET shortens the TTLs of values from {} bytes at random by up to {} %, so that they do not expire all at \
-             once; '--ttl-jitter-keys all' extends that to all cached values, and '--ttl-jitter 0' turns it off",
+             once; '--ttl-jitter-keys PREFIX' extends that to short cached values, and '--ttl-jitter 0' turns it off",
             rondache_store::jitter::JITTERED_VALUE_LEN_MIN,
             settings.ttl_jitter_percent
         );

@@ -54,7 +54,6 @@ use super::{
     DATABASES, SHARDS, Store,
     bucket::{META_FREQUENCY, META_IN_SMALL_QUEUE},
     entry::EntryRef,
-    object::Kind,
 };
 
 /// The command that replicates an eviction. A client's deletion is replicated as DEL, so replicas can tell them apart.
@@ -134,7 +133,7 @@ pub(crate) struct Evictor {
     censuses: Mutex<Vec<CachedCensus>>,
     /// The evictions that still prefer the small queue, because main was searched in vain.
     main_skips_left: AtomicUsize,
-    /// Whether a list, a stream or a key without a TTL was ever evicted.
+    /// Whether a string or a hash without a TTL was ever evicted.
     has_evicted_data: AtomicBool,
 }
 
@@ -169,9 +168,8 @@ impl Evictor {
         let _ = entries.fetch_update(Relaxed, Relaxed, |len| Some(len.saturating_sub(count)));
     }
 
-    pub(super) fn flag_if_non_cache_data_evicted(&self, entry: EntryRef<'_>) {
-        let is_data = || entry.deadline_ms().is_none() || matches!(entry.value().kind(), Kind::List | Kind::Stream);
-        if !self.has_evicted_data.load(Relaxed) && is_data() {
+    pub(super) fn note_evicted_value(&self, entry: EntryRef<'_>) {
+        if !self.has_evicted_data.load(Relaxed) && entry.deadline_ms().is_none() {
             self.has_evicted_data.store(true, Relaxed);
         }
     }
@@ -210,7 +208,7 @@ impl Evictor {
 }
 
 impl Store {
-    /// Whether a list, a stream or a key without a TTL was evicted since the start. Such keys often cannot be reloaded
+    /// Whether a string or a hash without a TTL was evicted since the start. Such keys often cannot be reloaded
     /// from an origin.
     pub fn has_evicted_non_cache_data(&self) -> bool {
         self.evictor.has_evicted_data.load(Relaxed)

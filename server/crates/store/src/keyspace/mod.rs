@@ -360,7 +360,7 @@ impl<'s> Keyspace<'s> {
         let key = self.store.key(db, &bytes);
         let selected = std::mem::replace(&mut self.command_context.db, db);
         let entry = self.unlink_and_shrink(&key, place);
-        self.store.evictor.flag_if_non_cache_data_evicted(entry.as_ref());
+        self.store.note_eviction(db, entry.as_ref(), self.now_ms());
         // Do not free the entry in the background: a write is waiting for this memory.
         self.locks.garbage.push(entry);
         self.counts.evicted += 1;

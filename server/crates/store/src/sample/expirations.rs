@@ -7,8 +7,9 @@ use rondache_vocabulary::sample::{Expirations, ExpiringKey};
 use super::miniatures::KeyId;
 use crate::{
     Store,
-    entry::{EntryRef, Value},
+    entry::{EntryRef, Marks, Value},
     jitter::may_be_cached_value,
+    object::Kind,
     shield::rules::Rules,
     types::hash::Hash,
     util::number,
@@ -29,6 +30,22 @@ const WRITES_WINDOW_S: u32 = 2;
 /// A key, and how many ms ago it got its deadline.
 type KeyAndAge = (ExpiringKey, u32);
 
+/// What the settings and a key's name say about the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyPurpose {
+    /// It needs its whole TTL, as a session does.
+    Exempt,
+    /// The operator has named its prefix as one of cached values.
+    Cached,
+    /// Only its value can tell.
+    Unknown,
+}
+
+/// Whether jitter or a rule could change an entry's TTL.
+fn may_end_early(entry: EntryRef<'_>) -> bool {
+    matches!(entry.value().kind(), Kind::String | Kind::Hash) && !entry.marks().contains(Marks::NEVER_DUE)
+}
+
 /// Whether the entry is a small hash with only integers, as rate limits use.
 fn is_hash_of_counters(entry: EntryRef<'_>, now_ms: u64) -> bool {
     const BYTES_MAX: usize = 256;
@@ -38,12 +55,12 @@ fn is_hash_of_counters(entry: EntryRef<'_>, now_ms: u64) -> bool {
 }
 
 impl Store {
-    /// The coming expirations of the cached values that this node owns, by family. `is_exempt` gets a database and a
+    /// The coming expirations of the cached values that this node owns, by family. `purpose_of` gets a database and a
     /// key. The caller must not hold any shard.
     pub fn expirations(
         &self,
         rules: &Rules,
-        is_exempt: &dyn Fn(usize, &[u8]) -> bool,
+        purpose_of: &dyn Fn(usize, &[u8]) -> KeyPurpose,
         now_ms: u64,
     ) -> Vec<Expirations> {
         if self.sampler.state.lock().miniatures.stored_keys().all(|key| key.ttl_ms == 0) {
@@ -52,15 +69,20 @@ impl Store {
         let age_ms = |at_ms: u32| u32::try_from((now_ms as u32).wrapping_sub(at_ms).cast_signed()).unwrap_or(0);
         let mut families = BTreeMap::<u8, (Vec<KeyAndAge>, bool)>::new();
         self.scan_sampled_keys(&mut |db, hash, entry| {
-            let Some(deadline_ms) = entry.deadline_ms().filter(|_| may_be_cached_value(entry)) else { return };
-            let (is_exempt, is_counter) = (is_exempt(db, entry.key()), is_hash_of_counters(entry, now_ms));
+            let Some(deadline_ms) = entry.deadline_ms().filter(|_| may_end_early(entry)) else { return };
+            let is_exempt = match purpose_of(db, entry.key()) {
+                KeyPurpose::Exempt => true,
+                KeyPurpose::Cached => false,
+                KeyPurpose::Unknown => !may_be_cached_value(entry) || is_hash_of_counters(entry, now_ms),
+            };
+
             let miniatures = &self.sampler.state.lock().miniatures;
             let Some(key) = miniatures.find(KeyId::new(hash, db)).and_then(|at| miniatures.stored_key(at)) else {
                 return;
             };
             let (keys, has_exempt_keys) = families.entry(key.family).or_default();
             *has_exempt_keys |= is_exempt;
-            if is_exempt || is_counter || deadline_ms > now_ms + HORIZON_MS {
+            if is_exempt || deadline_ms > now_ms + HORIZON_MS {
                 return;
             }
             let can_load_early = entry.marks().is_empty() && entry.value().as_string().is_some();

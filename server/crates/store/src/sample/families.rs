@@ -61,7 +61,7 @@ fn is_separator(byte: u8) -> bool {
 }
 
 /// The beginning of a key that names its family.
-fn family_prefix(key: &[u8]) -> &str {
+pub(super) fn family_prefix(key: &[u8]) -> &str {
     let head = key[..key.len().min(PREFIX_LEN_MAX)].utf8_chunks().next().map_or("", |chunk| chunk.valid());
     let (mut len, mut has_name) = (0, false);
     for word in head.split_inclusive(|it| u8::try_from(it).is_ok_and(is_separator)) {
@@ -97,7 +97,7 @@ fn stem_len(word: &[u8]) -> usize {
 }
 
 /// The prefix without its last word.
-fn parent_prefix(prefix: &str) -> &str {
+pub(super) fn parent_prefix(prefix: &str) -> &str {
     let words = prefix.as_bytes().split_last().map_or(&[][..], |(_, words)| words);
     &prefix[..words.iter().rposition(|byte| is_separator(*byte)).map_or(0, |at| at + 1)]
 }

@@ -15,6 +15,7 @@
 //! The command's own thread runs the miniatures. A queue to another thread would need more memory than the whole
 //! sample.
 
+mod evicted;
 mod expirations;
 mod families;
 mod hot;
@@ -23,7 +24,7 @@ mod miniatures;
 mod tests;
 
 use std::{
-    sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -32,11 +33,14 @@ use parking_lot::Mutex;
 pub use rondache_vocabulary::sample::{Expirations, SimulatedMisses};
 
 use self::{
+    evicted::EvictedCollections,
     families::Families,
     hot::HotKeys,
     miniatures::{KeyId, Miniatures, SizeAndDeadline},
 };
 pub use self::{
+    evicted::{EvictedPrefix, MemoryShare},
+    expirations::KeyPurpose,
     families::{Family, MissCause},
     hot::{HOT_KEY_LEN_MAX, HOT_KEYS_MAX, HotKey},
     miniatures::{Policy, SIMULATED_SIZES, UNLIMITED_SIZE_INDEX},
@@ -78,6 +82,9 @@ const KEYS_MAX: u64 = 16 * 1024;
 const BUCKETS_PER_LOCK: usize = 32;
 const KEY_SCAN_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// How every object of Java's serialisation begins.
+const JAVA_STREAM_HEADER: &[u8] = b"\xac\xed\x00\x05";
+
 /// A node's samples.
 #[derive(Debug)]
 pub struct Sampler {
@@ -88,6 +95,8 @@ pub struct Sampler {
     read_mask: AtomicU64,
     /// Lock order: after a shard. No other lock is taken while it is held.
     state: CachePadded<Mutex<SamplerState>>,
+    evicted: EvictedCollections,
+    has_java_keys: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -118,7 +127,13 @@ pub struct SamplerInputs {
 
 impl Default for Sampler {
     fn default() -> Self {
-        Self { threshold: HASH_THRESHOLD_MAX.into(), read_mask: 0.into(), state: CachePadded::default() }
+        Self {
+            threshold: HASH_THRESHOLD_MAX.into(),
+            read_mask: 0.into(),
+            state: CachePadded::default(),
+            evicted: EvictedCollections::default(),
+            has_java_keys: false.into(),
+        }
     }
 }
 
@@ -196,6 +211,12 @@ impl Sampler {
         state.families.report(state.miniatures.stored_keys(), self.keys_per_sampled_key())
     }
 
+    /// Whether the latest scan has found keys whose names are serialised Java objects.
+    #[must_use]
+    pub fn has_java_keys(&self) -> bool {
+        self.has_java_keys.load(Relaxed)
+    }
+
     /// The keys that were read most in the last seconds.
     #[must_use]
     pub fn hot_keys(&self) -> Vec<HotKey> {
@@ -239,18 +260,27 @@ impl SamplerState {
     }
 }
 
+/// The memory that an entry uses.
+#[inline]
+fn stored_bytes(entry: EntryRef<'_>) -> usize {
+    /// The size of a collection with more elements than this is estimated, because measuring it would take too long.
+    const MEASURED_LEN_MAX: usize = 4096;
+    const ESTIMATED_ELEMENT_BYTES: usize = 64;
+
+    match entry.stored_representation() {
+        Value::Object(object) if object.len() > MEASURED_LEN_MAX => object.len() * ESTIMATED_ELEMENT_BYTES,
+        _ => entry.memory_usage(),
+    }
+}
+
 /// An entry's size and deadline. The size is uncompressed, because the capacity of the simulated caches already
 /// accounts for compression.
 fn size_and_deadline(entry: EntryRef<'_>) -> SizeAndDeadline {
     /// The hash table's overhead per entry.
     const TABLE_OVERHEAD_BYTES: usize = 12;
-    /// The size of a collection with more elements than this is estimated, because measuring it would take too long.
-    const MEASURED_LEN_MAX: usize = 4096;
-    const ESTIMATED_ELEMENT_BYTES: usize = 64;
     let bytes = match entry.stored_representation() {
         Value::String(StringRef::Compressed(string)) => entry.key().len() + string.len() + TABLE_OVERHEAD_BYTES,
-        Value::Object(object) if object.len() > MEASURED_LEN_MAX => object.len() * ESTIMATED_ELEMENT_BYTES,
-        _ => entry.memory_usage(),
+        _ => stored_bytes(entry),
     };
     SizeAndDeadline {
         bytes: u32::try_from(bytes + TABLE_OVERHEAD_BYTES).unwrap_or(u32::MAX),
@@ -388,13 +418,17 @@ impl Store {
     /// Corrects the sample by scanning the keys that the node owns. The sample misses changes when its lock is busy,
     /// and when slots move. Gives up if a long command holds a shard. The caller must not hold any shard.
     pub fn reconcile_sample_with_keys(&self, now_ms: u64) {
+        let mut has_java_keys = false;
         let is_complete = self.scan_sampled_keys(&mut |db, hash, entry| {
+            has_java_keys |= entry.key().starts_with(JAVA_STREAM_HEADER);
+
             let (found, state) = (size_and_deadline(entry), &mut *self.sampler.state.lock());
             if let Some(at) = self.sampler.find_or_add_record(state, KeyId::new(hash, db), entry.key(), now_ms) {
                 state.miniatures.mark_stored(at, || found, now_ms);
             }
         });
         if is_complete {
+            self.sampler.has_java_keys.store(has_java_keys, Relaxed);
             self.sampler.state.lock().miniatures.end_key_scan();
         }
     }

@@ -114,7 +114,13 @@ pub(super) fn advise(ctx: &mut Ctx<'_, '_>) -> CommandResult {
 /// `RONDACHE STATUS`
 pub(super) fn status(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let keys = ctx.ks.db_sizes().iter().map(|size| size.keys as u64).sum();
-    let status = ctx.node.cluster_status_with_own_stats(keys);
+    let mut status = ctx.node.cluster_status_with_own_stats(keys);
+    if !ctx.waiting.is_in_transaction_or_script() {
+        ctx.ks.release();
+        let user = ctx.session.login.user.as_ref().unwrap_or(ctx.settings.users.default_user());
+        status.evictions = ctx.node.evictions(user);
+    }
+
     let json = serde_json::to_string(&status).map_err(CommandError::err)?;
     ctx.reply.verbatim(*b"txt", json.as_bytes());
     Ok(())
