@@ -84,17 +84,21 @@ describe("members", () => {
     const deadline_ms = Date.now() + 600_000;
     await Promise.all(keys.map((key) => client.set(key, "9.90", "PXAT", deadline_ms)));
     await during(() => client.mget(Array.from({ length: 2000 }, () => keys[popular(keys.length, 1)])), async () => {
-      await see(page, "#avalanches", /About [23]\d,000 keys of price: expire between/);
+      await see(page, "#avalanches", /An avalanche is coming. About [23]\d,000 keys of price: expire between/);
       await see(page, "#coming .values", /\dk.*expected loads/);
       await see(page, "#avalanches .command", "EARLY");
+      await see(page, "#overview-view > #coming:first-child");
+      await page.getByRole("link", { name: "Keys" }).click();
+      await page.getByRole("link", { name: "See the forecast" }).click();
     });
     await see(page, "#health .note.ok");
-    assert.match((await run(process.env.TEST_NODE_BINARY, ["doctor", "--node", cluster.nodes[2].address])).stdout, /note: About/);
+    assert.match((await run(process.env.TEST_NODE_BINARY, ["doctor", "--node", cluster.nodes[2].address])).stdout, /note: An avalanche/);
     const metrics = async () => (await fetch(`${cluster.nodes[0].url}metrics`, { signal })).text();
     const signal = AbortSignal.timeout(PATIENCE_MS);
     while (!/^rondache_predicted_avalanche_loads_per_second [1-9]/m.test(await metrics())) await nextPoll(page, "overview");
     for (const line of await page.locator("#avalanches .command code").allInnerTexts()) await run(process.env.TEST_NODE_BINARY, line.split(" ").slice(1));
     await page.locator("#avalanches").waitFor({ state: "hidden" });
+    await see(page, "#overview-view > #health:first-child");
     await client.flushall();
   }));
 

@@ -71,6 +71,7 @@ function render() {
     document.querySelector(`nav [href="#${name}"]`).ariaCurrent = name === current ? "page" : null;
   }
   byId("loading").hidden = Boolean(data) || !login.hidden || byId("trouble").hasChildNodes();
+  byId("avalanche-notice").hidden = current === "overview" || !views.overview.data?.forecast.avalanches.length;
   byId("log-out").hidden = !sessionStorage.token;
   if (views.overview.data) showIdentity(views.overview.data);
   if (data) show(data);

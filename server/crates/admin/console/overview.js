@@ -6,7 +6,7 @@ import {
   wholePercent,
 } from "./dom.js";
 import { ring } from "./ring.js";
-import { adviceItem } from "./size.js";
+import { adviceItem, withNames } from "./size.js";
 
 const COLORS = ["blue", "teal", "violet", "amber", "pink", "green", "cyan", "brown"];
 const LEVEL_OF_STATE = { active: "ok", joining: "busy", leaving: "busy", suspect: "warn", dead: "bad" };
@@ -43,7 +43,7 @@ const charts = [
 ].map((options) => new TimeChart(byId("charts"), options));
 
 const forecastChart = new TimeChart(byId("coming"), {
-  title: "Coming expirations", format: compact, tick: compact, isForecast: true, hint: "Cached values only, estimated from a sample",
+  title: "Avalanche forecast", format: compact, tick: compact, isForecast: true, hint: "Cached values only, estimated from a sample",
   series: [
     { field: "keys_per_s", label: "keys expire per second", color: "violet" },
     { field: "loads_per_s", label: "expected loads per second", color: "amber" },
@@ -68,19 +68,32 @@ export function showOverview(overview) {
   fill(byId("members"), memberTable(sorted));
   fill(byId("events"), eventList(overview.events));
   for (const chart of charts) chart.show(overview.history);
-  const { steps, avalanches } = overview.forecast;
-  byId("coming").hidden = steps.length === 0;
-  fill(byId("avalanches"), avalanches.map(({ advice }) => note("warn", html("ul.advice", {}, advice.map(adviceItem)))));
+  showForecast(overview);
+}
+
+function showForecast({ forecast: { steps, avalanches }, health }) {
+  const section = byId("coming");
+  const isComing = avalanches.length > 0;
+  section.hidden = steps.length === 0;
+
+  // Only an outage is more urgent than an avalanche. The section moves only if it must, because that takes its focus.
+  const urgentPlace = byId(health.level === "bad" ? "charts" : "health");
+  const next = isComing ? urgentPlace : document.querySelector(".ring-first");
+  if (section.nextElementSibling !== next) next.before(section);
+
+  const list = html("ul.advice", {}, avalanches.flatMap(({ advice }) => advice.map(adviceItem)));
+  fill(byId("avalanches"), isComing && note("warn", scroller("Coming avalanches", list)));
   if (steps.length > 0) forecastChart.show(steps);
 }
 
-function health({ health, problems, growth, invalidators }) {
+function health({ health, problems, notes, growth, invalidators }) {
   const item = ({ members = [], what, remedy, command: line }) => html("li", {},
-    html("p", {}, members.length > 0 && html("b", {}, `${members.join(", ")}: `), what),
+    html("p", {}, members.length > 0 && html("b", {}, `${members.join(", ")}: `), withNames(what)),
     html("p.muted", {}, remedy), line && command(line));
   return note(health.level,
     html("h2", { "aria-live": "polite" }, status(health.level, health.sentence)),
     problems.length > 0 && html("ul.problems", {}, problems.map(item)),
+    notes.length > 0 && html("ul.problems", {}, notes.map(item)),
     ...invalidators.map((line) => html("p", {}, line.replace(/^t/, "T"))),
     growth && html("p", {}, growth.answer),
     growth?.obstacles.length > 0 && html("ul.problems", {}, growth.obstacles.map(item)));

@@ -36,9 +36,10 @@ export function showSize(report) {
 }
 
 /** A sentence has the names of families in backticks. */
+export const withNames = (text) => text.split("`").map((part, at) => (at % 2 === 0 ? part : html("code", {}, part)));
+
 export function adviceItem({ level, text, command: line }) {
-  const parts = text.replaceAll(" %", "\u00a0%").split("`").map((part, at) => (at % 2 === 0 ? part : html("code", {}, part)));
-  return html("li", {}, status(level, html("span", {}, parts)), line && command(line));
+  return html("li", {}, status(level, html("span", {}, withNames(text.replaceAll(" %", "\u00a0%")))), line && command(line));
 }
 
 function basis({ reads, window_s, nodes, replicas, memory_bytes, is_limited }) {

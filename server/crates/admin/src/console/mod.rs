@@ -190,7 +190,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
         "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
         "replicas": status.replicas, "health": { "level": level, "sentence": sentence }, "problems": problems,
-        "growth": status.growth, "invalidators": invalidators,
+        "growth": status.growth, "invalidators": invalidators, "notes": node.evictions(&visitor.user).hints(),
         "members": Vec::from_iter(members), "moving": moving,
         "history": *history.points.lock(), "events": *history.events.lock(), "forecast": forecast,
     });
