@@ -444,7 +444,7 @@ fn token_shows_its_users_names_only_and_ends_with_the_password() {
     }
     call::<()>(&mut link, "CONFIG SET slowlog-log-slower-than 0");
     call::<()>(&mut link, "MSET secret:1 hidden-value");
-    call::<()>(&mut link, "ACL SETUSER ann on >pw ~public:* +get");
+    call::<()>(&mut link, "ACL SETUSER ann on >pw ~public:* +get +shield|list");
     call::<()>(&mut link, "ACL SETUSER default >root");
     for path in ["overview", "advice", "keys", "key?name=public:1"] {
         assert_eq!(console_request(admin, &format!("GET /api/{path}"), "").0, 401, "{path}");
@@ -464,6 +464,8 @@ fn token_shows_its_users_names_only_and_ends_with_the_password() {
         );
     }
     assert_eq!(get("key?name=secret:1").0, 403);
+    call::<()>(&mut link, "ACL SETUSER ann +@all -config");
+    assert!(get("keys").1.contains(r#""rules":[]"#));
     call::<()>(&mut link, "ACL SETUSER ann resetpass >other");
     assert_eq!(get("overview").0, 401);
 }

@@ -19,6 +19,7 @@ mod leaving;
 mod libraries;
 mod memory;
 mod operators;
+mod permissions;
 mod rebalancing;
 mod recognising;
 mod reload;

@@ -11,6 +11,7 @@
 
 mod accepted;
 mod cache;
+mod counterparts;
 mod lua;
 mod moving;
 mod sessions;

@@ -41,6 +41,9 @@ pub struct CommandSpec {
     pub group: Group,
     /// The command's ACL categories.
     pub acl: AclCategories,
+    /// For a command that only Rondache has: the commands of Redis with the same effect, such as `config|set`. An ACL or
+    /// a `rename-command` that forbids one of them forbids this command, too. `None`: Redis or Valkey has this command.
+    pub counterparts: Option<&'static [&'static str]>,
     /// The version of Redis that introduced the command.
     pub since: &'static str,
     /// The command's description, in one sentence.
@@ -141,6 +144,7 @@ impl CommandSpec {
             connection: ConnectionEffect::None,
             group,
             acl: AclCategories::SLOW,
+            counterparts: None,
             since,
             summary: "",
             syntax: "",
@@ -149,6 +153,12 @@ impl CommandSpec {
             subcommands: &[],
             tips: &[],
         }
+    }
+
+    /// Marks a command that only Rondache has. Only containers and HELP may have no counterpart.
+    pub(crate) const fn counterparts(mut self, names: &'static [&'static str]) -> Self {
+        self.counterparts = Some(names);
+        self
     }
 
     /// Sets the flags, and the ACL categories that follow from them.
@@ -279,6 +289,9 @@ impl CommandSpec {
         self.subcommands = subcommands;
         let mut index = 0;
         while index < subcommands.len() {
+            let is_declared = self.counterparts.is_none() || subcommands[index].counterparts.is_some();
+            assert!(is_declared, "a subcommand of Rondache's own command must name its counterparts");
+
             self.flags = self.flags.union(subcommands[index].flags.intersection(Flags::AUDITED));
             index += 1;
         }
@@ -298,6 +311,12 @@ impl CommandSpec {
     pub fn subcommand(&self, name: &[u8]) -> Option<(usize, &'static Self)> {
         let named = |(_, sub): &(usize, &Self)| sub.name.as_bytes().eq_ignore_ascii_case(name);
         self.subcommands.iter().enumerate().find(named)
+    }
+
+    /// The counterparts of one call of the command.
+    pub fn counterparts_of_call<'a>(&self, arg: impl Fn(usize) -> &'a [u8]) -> &'static [&'static str] {
+        let is_deletion = self.name == "release" && arg(2).eq_ignore_ascii_case(b"all");
+        if is_deletion { &["del"] } else { self.counterparts.unwrap_or_default() }
     }
 
     /// Whether the command deletes keys in all slots, like FLUSHALL and INVALIDATE.

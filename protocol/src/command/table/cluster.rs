@@ -7,6 +7,10 @@ const fn command(name: &'static str, arity: i16, since: &'static str) -> Command
     CommandSpec::new(name, arity, Group::Cluster, since)
 }
 
+const fn own_command(name: &'static str, arity: i16, counterparts: &'static [&'static str]) -> CommandSpec {
+    command(name, arity, "7.4.0").counterparts(counterparts)
+}
+
 /// The family's commands.
 pub(super) const COMMANDS: &[CommandSpec] = &[
     command("asking", 1, "3.0.0")
@@ -36,7 +40,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         .flags(&[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::IDEMPOTENT])
         .acl(&[C::ADMIN, C::DANGEROUS])
         .docs("Returns that the node is a master, and which nodes replicate its slots.", "O(N) for N nodes"),
-    command("rondache", -2, "7.4.0")
+    own_command("rondache", -2, &[])
         .docs("Container for Rondache's own commands about the cluster, which work at every port.", "By subcommand")
         .subcommands(RONDACHE_SUBCOMMANDS),
 ];
@@ -121,37 +125,37 @@ const CLUSTER_SUBCOMMANDS: &[CommandSpec] = &[
 ];
 
 const RONDACHE_SUBCOMMANDS: &[CommandSpec] = &[
-    command("admit", 2, "7.4.0").flags(&[F::ADMIN, F::STALE, F::NOSCRIPT]).docs(
+    own_command("admit", 2, &["cluster|meet", "config|set"]).flags(&[F::ADMIN, F::STALE, F::NOSCRIPT]).docs(
         "For five minutes, lets a second node join although clients use commands that a cluster refuses.",
         "O(1)",
     ),
-    command("advise", 2, "7.4.0")
+    own_command("advise", 2, &["info"])
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .tips(&["nondeterministic_output"])
         .docs("Returns the hit ratio at other sizes, the families of keys and advice, as JSON.", "O(N) for N members"),
-    command("forget", -3, "7.4.0")
+    own_command("forget", -3, &["cluster|forget", "config|set"])
         .syntax("[FORCE] member [member ...]")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .docs(
             "Removes dead members, by name, address or id, so that no slot and no quorum waits for them.",
             "O(N) for N members",
         ),
-    command("help", 2, "7.4.0").flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
-    command("leave", 2, "7.4.0")
+    own_command("help", 2, &[]).flags(&[F::LOADING, F::STALE]).docs("Explains the subcommands.", "O(1)"),
+    own_command("leave", 2, &["shutdown"])
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .docs("Hands the node's slots over to other nodes, and ends it.", "O(1)"),
-    command("slots", 2, "7.4.0")
+    own_command("slots", 2, &["cluster|slots"])
         .flags(&[F::LOADING, F::STALE])
         .tips(&["nondeterministic_output"])
         .docs("Lists the slots as CLUSTER SLOTS does, or returns null if database 0 is whole.", "O(N) for N ranges"),
-    command("status", 2, "7.4.0")
+    own_command("status", 2, &["cluster|nodes"])
         .flags(&[F::LOADING, F::STALE, F::WHOLE_KEYSPACE])
         .tips(&["nondeterministic_output"])
         .docs("Returns the state of the cluster as JSON.", "O(N) for N ranges of slots"),
-    command("stop", 2, "7.4.0")
+    own_command("stop", 2, &["shutdown"])
         .flags(&[F::ADMIN, F::LOADING, F::STALE, F::NOSCRIPT])
         .docs("Stops all nodes of the cluster, which save their keys.", "O(1)"),
-    command("weight", -2, "7.4.0")
+    own_command("weight", -2, &["cluster|setslot", "config|set"])
         .syntax("[weight]")
         .flags(&[F::ADMIN, F::STALE, F::NOSCRIPT])
         .docs("Returns or changes the node's weight.", "O(1)"),

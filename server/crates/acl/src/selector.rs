@@ -1,6 +1,6 @@
 //! One set of permissions: which commands on which keys, channels and databases.
 
-use std::ops::Range;
+use std::{ops::Range, sync::LazyLock};
 
 use bitflags::bitflags;
 use rondache_protocol::command::{
@@ -57,7 +57,12 @@ pub(crate) enum AllowedDatabases {
 /// One set of permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
+    /// The commands that the rules allow, by name or by category.
     commands: CommandSet,
+    /// Those of `commands` that Redis has, too. They need no check of counterparts.
+    redis_commands: CommandSet,
+    /// The commands that a rule allows by name.
+    named_commands: CommandSet,
     /// Rules such as `+select|0`: a command's bit in `CommandSet`, and a first argument with which it is allowed.
     first_args: Vec<(u16, Box<str>)>,
     /// Whether the rules begin with `+@all`, and not with `-@all`.
@@ -75,6 +80,8 @@ impl Selector {
     pub(crate) fn new(all_channels: bool) -> Self {
         Self {
             commands: CommandSet::NONE,
+            redis_commands: CommandSet::NONE,
+            named_commands: CommandSet::NONE,
             first_args: Vec::new(),
             begins_with_all: false,
             command_rules: Vec::new(),
@@ -103,8 +110,8 @@ impl Selector {
         if let AllowedDatabases::Only(allowed) = &self.databases {
             check_databases(allowed, call)?;
         }
-        if !self.commands.contains(call.slot) && !self.allows_as_login_or_by_first_arg(call) {
-            return Err(Denial::Command);
+        if !self.redis_commands.contains(call.slot) {
+            self.check_special_command(call)?;
         }
         if !self.all_keys {
             self.check_keys(call)?;
@@ -120,8 +127,40 @@ impl Selector {
     pub(crate) fn allows_fast_path(&self, index: u16, spec: &CommandSpec, args: &impl Arguments) -> bool {
         let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) else { return false };
         matches!((&self.databases, spec.channels), (AllowedDatabases::All, ChannelArgs::None))
-            && self.commands.contains(index)
+            && self.redis_commands.contains(index)
             && (self.all_keys || self.allows_key(args.get(usize::from(spec.first_key.unsigned_abs())), only.access))
+    }
+
+    /// Checks a command that is Rondache's own, or that `commands` lacks.
+    #[cold]
+    fn check_special_command(&self, call: &Call<'_>) -> Result<(), Denial> {
+        if !self.allows_own_command(call) && !self.allows_as_login_or_by_first_arg(call) {
+            return Err(Denial::Command);
+        }
+
+        let deletes_prefix = call.slot == const { command::index_of("invalidate") };
+        if deletes_prefix && !self.writes_all_keys_with_prefix(call.args.get(1)) {
+            return Err(Denial::Key(1));
+        }
+        Ok(())
+    }
+
+    /// Rules that were written for Redis cannot deny Rondache's own commands. So a category allows such a command only
+    /// together with its counterparts. A rule that names the command was written for Rondache, and is enough.
+    fn allows_own_command(&self, call: &Call<'_>) -> bool {
+        let counterparts = call.spec.counterparts_of_call(|index| call.args.get(index));
+
+        self.commands.contains(call.slot)
+            && (self.named_commands.contains(call.slot) || counterparts.iter().all(|name| self.has_command(name)))
+    }
+
+    fn has_command(&self, name: &str) -> bool {
+        ResolvedCommand::find(name).is_some_and(|found| self.commands.contains(found.slot))
+    }
+
+    fn writes_all_keys_with_prefix(&self, prefix: &[u8]) -> bool {
+        let covers = |keys: &KeyPattern| keys.rights.contains(KeyRights::WRITE) && keys.pattern.covers_prefix(prefix);
+        self.all_keys || self.keys.iter().any(covers)
     }
 
     /// Whether a call is allowed although `commands` lacks it: it needs no login (AUTH), or matches a rule such as
@@ -195,6 +234,8 @@ impl Selector {
     /// Allows or denies all commands, also those of later versions.
     pub(crate) fn set_all_commands(&mut self, allows: bool) {
         self.commands = if allows { CommandSet::ALL } else { CommandSet::NONE };
+        self.redis_commands = self.commands.without_own_commands();
+        self.named_commands = CommandSet::NONE;
         self.begins_with_all = allows;
         self.first_args.clear();
         self.command_rules.clear();
@@ -203,12 +244,15 @@ impl Selector {
     /// Allows or denies a category.
     pub(crate) fn set_category(&mut self, category: AclCategories, allows: bool) {
         self.commands.set(command_bits_of(category), allows);
+        self.redis_commands = self.commands.without_own_commands();
         self.first_args.retain(|(slot, _)| !command_bits_of(category).any(|of_category| of_category == *slot));
     }
 
     /// Allows or denies a command with its subcommands, or one subcommand.
     pub(crate) fn set_command(&mut self, named: &ResolvedCommand, allows: bool) {
         self.commands.set(named.bit_indexes(), allows);
+        self.redis_commands = self.commands.without_own_commands();
+        self.named_commands.set(named.bit_indexes(), allows);
         self.first_args.retain(|(slot, _)| *slot != named.slot);
     }
 
@@ -287,6 +331,16 @@ impl Pattern {
         &*self.text == "*"
     }
 
+    /// Whether the pattern is sure to match every text that begins with `prefix`.
+    fn covers_prefix(&self, prefix: &[u8]) -> bool {
+        // After an escape, or in a class that is never closed, the last star may be no wildcard.
+        let ends_in_wildcard = self
+            .text
+            .strip_suffix('*')
+            .is_some_and(|head| !head.ends_with('\\') && !head.contains("\\]") && head.rfind('[') <= head.rfind(']'));
+        ends_in_wildcard && self.matches(prefix)
+    }
+
     #[inline]
     pub(crate) fn matches(&self, text: &[u8]) -> bool {
         let own = self.text.as_bytes();
@@ -314,6 +368,17 @@ impl CommandSet {
     #[inline]
     pub(crate) fn contains(&self, slot: u16) -> bool {
         self.0.get(usize::from(slot / 64)).is_some_and(|word| word & 1 << (slot % 64) != 0)
+    }
+
+    fn without_own_commands(&self) -> Self {
+        static OWN_COMMANDS: LazyLock<Vec<u16>> = LazyLock::new(|| {
+            let specs = command::all().chain(command::all().flat_map(|spec| spec.subcommands));
+            (0_u16..).zip(specs).filter(|(_, spec)| spec.counterparts.is_some()).map(|(slot, _)| slot).collect()
+        });
+
+        let mut rest = self.clone();
+        rest.set(OWN_COMMANDS.iter().copied(), false);
+        rest
     }
 
     pub(crate) fn set(&mut self, slots: impl Iterator<Item = u16>, is_in: bool) {

@@ -300,6 +300,13 @@ pub struct RedisCompat {
 }
 
 impl RedisCompat {
+    /// Whether `rename-command` names the command. For a name such as `config|set` its container counts.
+    #[must_use]
+    pub fn has_renamed(&self, name: &str) -> bool {
+        let container = name.split_once('|').map_or(name, |(container, _)| container);
+        self.renamed.iter().any(|(index, _)| command::spec(*index).name == container)
+    }
+
     #[inline(never)]
     pub(crate) fn command_index(&self, name: &[u8]) -> Option<u16> {
         let renamed = self.renamed.iter().find(|(_, new)| !new.is_empty() && new.as_bytes().eq_ignore_ascii_case(name));

@@ -17,7 +17,7 @@ use rondache_advice::{Advice, AdvisedCommand, Severity};
 use rondache_config::tls::ClientCertPolicy;
 use rondache_node::{
     Node,
-    state::survey::{GatheredDetails, may_read, may_read_slow_log},
+    state::survey::{GatheredDetails, may_read, may_run},
 };
 use rondache_protocol::slot::SLOTS;
 use rondache_status::{
@@ -260,7 +260,10 @@ async fn serve_key_statistics(
         }
         slow.extend(member.slow.iter().map(|command| (command, &member.name)));
     }
-    slow.truncate(if may_read_slow_log(&user) { usize::MAX } else { 0 });
+    if !may_run(&user, "shield", "list") {
+        rules.clear();
+    }
+    slow.truncate(if may_run(&user, "slowlog", "get") { usize::MAX } else { 0 });
     let mut hot = Vec::from_iter(hot);
     hot.sort_by_key(|(_, reads_per_s)| std::cmp::Reverse(*reads_per_s));
     slow.sort_by_key(|(command, _)| std::cmp::Reverse(command.at_ms));

@@ -3,24 +3,64 @@
 use std::sync::LazyLock;
 
 use rondache_protocol::command::{self, CommandSpec, ConnectionEffect, Flags};
+use rondache_request::{
+    args::Args,
+    error::{CommandError, CommandResult},
+    keys::subcommand_or_own_spec,
+};
 
 use super::{
     acl, bitmap, connection,
-    ctx::{Command, HandlerList},
+    ctx::{Command, Ctx, Handler, HandlerList},
     expiry, generic, geo, hash, hyperloglog, list, pubsub, scripting, server, set, shield, stream, string, topology,
     transaction, zset,
 };
 
 static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
-    let handlers: Vec<_> = HANDLERS_BY_FAMILY.iter().flat_map(|list| list.iter()).collect();
     command::all()
         .zip(0..)
         .map(|(spec, index)| {
-            let (_, handler) = handlers.iter().find(|(name, _)| *name == spec.name)?;
-            Some(Command { index, spec, handler: *handler, is_barrier: is_barrier(spec) })
+            let handler = find_handler(spec)?;
+            let handler: Handler = if has_counterparts(spec) { run_own_command } else { handler };
+            Some(Command { index, spec, handler, is_barrier: is_barrier(spec) })
         })
         .collect()
 });
+
+/// The handlers behind [`run_own_command`], by their commands' names.
+static OWN_HANDLERS: LazyLock<Vec<(&str, Handler)>> = LazyLock::new(|| {
+    let own = command::all().filter(|spec| has_counterparts(spec));
+    own.filter_map(|spec| Some((spec.name, find_handler(spec)?))).collect()
+});
+
+fn find_handler(spec: &CommandSpec) -> Option<Handler> {
+    let mut handlers = HANDLERS_BY_FAMILY.iter().flat_map(|list| list.iter());
+    handlers.find(|(name, _)| *name == spec.name).map(|(_, handler)| *handler)
+}
+
+fn has_counterparts(spec: &CommandSpec) -> bool {
+    spec.counterparts.is_some() || spec.subcommands.iter().any(has_counterparts)
+}
+
+/// Runs one of Rondache's own commands, unless `rename-command` hides a counterpart. As a handler, this check covers
+/// scripts and transactions, and costs other commands nothing.
+fn run_own_command(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let name = ctx.spec.name;
+
+    if let Some(redis) = ctx.settings.as_redis.as_ref().filter(|redis| !redis.has_renamed(name)) {
+        let counterparts = subcommand_or_own_spec(ctx.spec, args).counterparts_of_call(|index| args.get(index));
+        if let Some(hidden) = counterparts.iter().find(|counterpart| redis.has_renamed(counterpart)) {
+            return Err(CommandError::err(format_args!(
+                "this command is disabled, because rename-command hides '{hidden}'. To use it, rename '{name}', too"
+            )));
+        }
+    }
+
+    match OWN_HANDLERS.iter().find(|(own, _)| *own == name) {
+        Some((_, handler)) => handler(ctx, args),
+        None => Err(super::unknown_command_error(args)),
+    }
+}
 
 /// Whether a command must wait for the replies to the client's earlier remote requests. PUBLISH waits, so that
 /// subscribers can read the earlier writes. WATCH waits, so that they do not abort its transaction. A login or RESET

@@ -144,10 +144,10 @@ pub fn may_read(user: &User, db: Option<usize>, key: &[u8]) -> bool {
     db.map_or(0..DATABASES, |db| db..db + 1).all(|db| user.check(&Call::new(get, &args.as_args(), db)).is_ok())
 }
 
-/// Whether a user may read the slow log.
-pub fn may_read_slow_log(user: &User) -> bool {
-    let (args, index) = (OwnedArgs::from_parts(["SLOWLOG", "GET"]), command::lookup(b"slowlog").unwrap_or_default());
-    user.check(&Call::new(index, &args.as_args(), 0)).is_ok()
+/// Whether a user may run a subcommand.
+pub fn may_run(user: &User, name: &str, subcommand: &str) -> bool {
+    let args = OwnedArgs::from_parts([name, subcommand]);
+    command::lookup(name.as_bytes()).is_some_and(|index| user.check(&Call::new(index, &args.as_args(), 0)).is_ok())
 }
 
 fn key_purpose(settings: &Settings, db: usize, key: &[u8]) -> KeyPurpose {

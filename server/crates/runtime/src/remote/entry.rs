@@ -419,10 +419,11 @@ impl RemoteRequestCollector for RemoteBatch {
         if (is_last || is_local) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(DelayReason::Replies));
         }
-        // Send the user only if the owner must check ACLs itself: for the commands of scripts, and the keys that SORT's
-        // patterns name. A transaction may contain both.
+        // Send the user only if the owner must check ACLs itself: for the commands of scripts, the keys that SORT's
+        // patterns name, and leases. A transaction may contain the first two.
         let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE) || is_unit;
-        let user = if runs_more { session.user_id() } else { 0 };
+        let is_lease_checked = session.login.is_restricted && may_get_lease(executor.settings, session.db, planned);
+        let user = if runs_more || is_lease_checked { session.user_id() } else { 0 };
         let carried = session.request_options();
         let is_noloop = session.pushes.tracking.as_mut().is_some_and(|state| {
             state.caching = false;
@@ -560,6 +561,16 @@ fn may_merge(settings: &Settings, spec: &CommandSpec, args: &Args<'_>, request_o
         && request_options.user == 0
         && (request_options.reader == 0
             || settings.shield.protecting_rule(request_options.db.into(), args.get(1)).is_none())
+}
+
+/// Whether the owner may reply to a request with a lease.
+#[inline(never)]
+fn may_get_lease(settings: &Settings, db: usize, planned: &PreparedCommand<'_>) -> bool {
+    let Some(command) = planned.index.and_then(registry::by_index) else { return false };
+    let is_protected = |key: &[u8]| settings.shield.protecting_rule(db, key).is_some();
+
+    command.index == const { index_of("fetch") }
+        || command.spec.flags.contains(Flags::SHIELDED) && planned.args.from(1).any(is_protected)
 }
 
 /// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.

@@ -9,6 +9,7 @@ use rondache_request::{
     timeout::TimeoutReply,
 };
 use rondache_store::{
+    key::Key,
     keyspace::{Ttl, shielded::FetchOptions},
     shield::load::{ReadVerdict, Token},
 };
@@ -65,13 +66,8 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let fetch = parse_fetch_options(args)?;
     ctx.ks.read(&key);
-    if !ctx.waiting.is_in_transaction_or_script() {
-        ctx.require_owner(&key)?;
-    }
-    // The node's first FETCH turns the shield on, so it comes without a reader.
-    let mut client = ctx.reading_client();
-    client.id = if client.id == 0 { ctx.session.client.id } else { client.id };
-    let verdict = if ctx.waiting.is_in_transaction_or_script() { None } else { ctx.ks.fetch(&key, client, fetch) };
+
+    let verdict = shield_verdict(ctx, &key, fetch)?;
     note_shield_verdict(ctx, &key, verdict);
     let (token, missing_ms) = match verdict {
         Some(ReadVerdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
@@ -94,6 +90,31 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         Some(Some(deadline_ms)) => deadline_ms.saturating_sub(ctx.now_ms()) as i64,
     });
     Ok(())
+}
+
+/// Asks the shield how to reply to a FETCH. `None`: with what is stored, and without a token.
+fn shield_verdict(
+    ctx: &mut Ctx<'_, '_>,
+    key: &Key<'_>,
+    fetch: FetchOptions,
+) -> Result<Option<ReadVerdict>, CommandError> {
+    if ctx.waiting.is_in_transaction_or_script() {
+        return Ok(None);
+    }
+    ctx.require_owner(key)?;
+
+    if !ctx.may_store_with(&["fill"], key) {
+        // A reply without a token would say that another client is loading, and this one would wait in vain.
+        if fetch.renews || !ctx.ks.exists(key) {
+            return Err(CommandError::coded("NOPERM No permissions to FILL this key, so FETCH gives no lease"));
+        }
+        return Ok(None);
+    }
+
+    // The node's first FETCH turns the shield on, so it comes without a reader.
+    let mut client = ctx.reading_client();
+    client.id = if client.id == 0 { ctx.session.client.id } else { client.id };
+    Ok(ctx.ks.fetch(key, client, fetch))
 }
 
 /// `FILL key token value [EX s | PX ms]`

@@ -6,12 +6,13 @@
 //! instead, and its entry node retries it after a pause. INVALIDATE also returns `Pending`, to work in steps without a
 //! task of its own.
 
+use rondache_acl::call::Call;
 use rondache_protocol::{
     bus::forward::LoadWaitMode,
-    command::{Flags, Group, KeyAccess, for_each_key, keys_of},
+    command::{Flags, Group, KeyAccess, for_each_key, keys_of, lookup},
 };
 use rondache_request::{
-    args::Args,
+    args::{Args, OwnedArgs},
     error::{CommandError, CommandResult},
     timeout::TimeoutReply,
 };
@@ -31,6 +32,18 @@ impl Ctx<'_, '_> {
         let has_waited_enough =
             self.session.read_wait.is_over || u64::from(reader.waited_ms) >= self.load_wait_ms_max();
         if has_waited_enough { ReadingClient { patience: LoadWaitMode::None, ..reader } } else { reader }
+    }
+
+    /// Whether the user may store the key with one of these commands. Otherwise its lease would only hold up the clients
+    /// that can load the key.
+    pub(crate) fn may_store_with(&self, commands: &[&str], key: &Key<'_>) -> bool {
+        let Some(user) = self.session.login.user.as_ref().filter(|user| !user.is_unrestricted()) else { return true };
+
+        commands.iter().any(|name| {
+            let args = OwnedArgs::from_parts([name.as_bytes(), key.bytes, b"value"]);
+            lookup(name.as_bytes())
+                .is_some_and(|index| user.check(&Call::new(index, &args.as_args(), self.session.db)).is_ok())
+        })
     }
 
     /// Whether the read has already waited for a load.

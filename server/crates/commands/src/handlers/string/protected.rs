@@ -16,6 +16,9 @@ use rondache_store::{
 use super::set::put_argument_as_string;
 use crate::handlers::ctx::{BlockingContext, Ctx};
 
+/// The commands with which clients store a value after a GET has returned nil.
+const STORING_COMMANDS: &[&str] = &["set", "setex", "psetex", "setnx", "mset", "fill"];
+
 /// Replies to a read of a shielded key that is missing or near expiry. Returns whether it sent an unexpired value.
 #[cold]
 pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
@@ -57,13 +60,19 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
     if ctx.settings.shield.protecting_rule(ctx.session.db, key.bytes).is_none() {
         return Ok(None);
     }
-    if ctx.waiting.is_in_transaction_or_script() {
+
+    let is_atomic = ctx.waiting.is_in_transaction_or_script();
+    if !is_atomic {
+        ctx.require_owner(key)?;
+    }
+
+    if is_atomic || !ctx.may_store_with(STORING_COMMANDS, key) {
         if !ctx.ks.exists(key) {
             ctx.ks.note_miss(key, true);
         }
         return Ok(None);
     }
-    ctx.require_owner(key)?;
+
     let verdict = ctx.ks.read_protected(key, ctx.reading_client());
     note_shield_verdict(ctx, key, verdict);
     Ok(verdict)
