@@ -17,6 +17,7 @@ mod growing;
 mod harmless;
 mod leaving;
 mod libraries;
+mod loads;
 mod memory;
 mod operators;
 mod permissions;

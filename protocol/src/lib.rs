@@ -6,9 +6,11 @@
 //! | [`command`] | the command table: arity, flags, keys, group, documentation |
 //! | [`resp`] | RESP2 and RESP3: requests and replies, for servers and clients |
 //! | [`slot`] | which of the 16,384 slots a key belongs to |
+//! | [`tables`] | what a node knows of the Rust client's tables |
 
 #[cfg(feature = "links")]
 pub mod bus;
 pub mod command;
 pub mod resp;
 pub mod slot;
+pub mod tables;

@@ -5,16 +5,17 @@
 //! key       0xc7 'U'   envelope …   checksum (4 bytes, of all before it)
 //! envelope  codec (1)  version (2)  load_ms (4)  stamps (8)  loaded_at_ms (8)  life (3 × 8)  length (4)  payload …
 //! ```
-//! Numbers are little-endian. All versions share the key, so one deletion reaches all of them.
+//! Numbers are little-endian. All versions share the key, so one deletion reaches all of them. For their forecast, the
+//! nodes read the first envelope's times: see [`rondache_protocol::tables`].
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use rondache_protocol::tables::VALUE_MAGIC as MAGIC;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::runtime::clamp_duration;
 
-const MAGIC: &[u8] = b"\xc7U";
 /// The most versions of a value (see `TableBuilder::version`) that one key holds.
 pub(super) const VERSIONS_MAX: usize = 4;
 

@@ -150,7 +150,7 @@ impl CacheBuilder {
     /// Creates the cache.
     #[must_use]
     pub fn build(self, client: Client) -> Cache {
-        let remote = RemoteStore::new(client, self.read_timeout);
+        let remote = RemoteStore::new(client, self.read_timeout, format!("{}tag:", self.prefix));
         self.build_with_store(Store::Remote(remote))
     }
 

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use rondache_protocol::tables::{QUIET_FETCH, QUIET_GET};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,6 +32,7 @@ pub(crate) struct RemoteStore {
     timeout: Duration,
     breakers: RwLock<Vec<OpenBreaker>>,
     tracker: Tracker,
+    tag_prefix: String,
     warnings: WarningLimit,
 }
 
@@ -41,13 +43,14 @@ fn key_command(name: &str, key: &[u8], purpose: Purpose) -> Cmd {
 }
 
 impl RemoteStore {
-    pub(crate) fn new(client: Client, timeout: Duration) -> Self {
+    pub(crate) fn new(client: Client, timeout: Duration, tag_prefix: String) -> Self {
         Self {
             timeout: timeout.min(client.deadline),
             client: client.with_deadline(Duration::MAX),
             with_deadline: client,
             breakers: RwLock::default(),
             tracker: Tracker::default(),
+            tag_prefix,
             warnings: WarningLimit::default(),
         }
     }
@@ -58,7 +61,7 @@ impl RemoteStore {
         listeners: Option<&Arc<Listeners>>,
     ) -> Result<(Option<Bytes>, Option<TrackingGuarantee>), Failure> {
         self.run_with_breaker(name, async {
-            let get = key_command("GET", name, Purpose::Table);
+            let get = key_command(QUIET_GET, name, Purpose::Table);
             if let Some(listeners) = listeners
                 && let Some(owner) = self.owner(name)
                 && let Some((value, tracked)) =
@@ -72,7 +75,8 @@ impl RemoteStore {
     }
 
     pub(super) async fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Result<Fetched, Failure> {
-        let fetch = key_command("FETCH", name, Purpose::Table).arg("WAIT").arg(0).flag("RENEW", renews);
+        let spelling = if name.starts_with(self.tag_prefix.as_bytes()) { QUIET_FETCH } else { "FETCH" };
+        let fetch = key_command(spelling, name, Purpose::Table).arg("WAIT").arg(0).flag("RENEW", renews);
         self.run_with_breaker(name, async {
             match self.client.query::<(_, Option<Bytes>, i64)>(fetch.arg("LEASE").arg(lease.as_millis() as u64)).await {
                 Ok((value, token, ms)) => {

@@ -183,7 +183,11 @@ fn write_prediction_metrics(out: &mut MetricsWriter, node: &Node, status: &Clust
 fn write_keyspace_metrics(out: &mut MetricsWriter, node: &Node) -> Result<u64, fmt::Error> {
     let sum = |of: fn(&WorkerStats) -> u64| node.stats.sum(of);
     out.counter("keyspace_hits", "Lookups that found their key.", sum(|worker| worker.hits.get()))?;
-    out.counter("keyspace_misses", "Lookups that did not find their key.", sum(|worker| worker.misses.get()))?;
+    out.counter(
+        "keyspace_misses",
+        "Lookups that did not find their key, and reloads with a lease.",
+        sum(|worker| worker.misses.get()),
+    )?;
     out.counter("merged_reads", "Reads that got the reply to an equal read.", sum(|worker| worker.merged_reads.get()))?;
     out.counter("keys_expired", "Keys that expired.", sum(|worker| worker.expired.get()))?;
     out.counter("keys_evicted", "Keys evicted for memory.", sum(|worker| worker.evicted.get()))?;

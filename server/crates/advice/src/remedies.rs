@@ -128,7 +128,8 @@ impl<'a> Prevention<'a> {
     /// A command for each family that lacks the jitter. The first one comes with the effect of all.
     fn recommendations(&self, context: &ReportContext<'_>) -> Vec<Recommendation> {
         let effect = format!(
-            "jitter spreads their next TTLs, for fewer than {} loads a second. Scripts, NX and EXAT get no jitter",
+            "jitter spreads their next TTLs, for fewer than {} loads a second. Scripts, NX and EXAT get no jitter, \
+             and a table of the Rust client needs `ttl_of` instead",
             about(self.peak, f64::ceil)
         );
 

@@ -82,11 +82,12 @@ impl BlockedCommand {
         is_local
     }
 
-    fn write_timeout(&self, reply: &mut ReplyWriter<'_>) {
+    fn write_timeout(&self, stats: &Stats, reply: &mut ReplyWriter<'_>) {
         if let Some(wait) = &self.load
             && self.on_timeout == TimeoutReply::Null
         {
             wait.count_nil(rondache_system::clock::unix_ms());
+            stats.count_outside_batch(|stats| stats.misses.add(1));
         }
         self.on_timeout.write(reply);
     }
@@ -221,7 +222,7 @@ impl BlockedCommands {
             if with_error {
                 reply.raw(UNBLOCKED_ERROR);
             } else {
-                waiting.write_timeout(reply);
+                waiting.write_timeout(stats, reply);
             }
         })
     }
@@ -342,7 +343,7 @@ impl BlockedHandle {
     pub fn time_out(&self, node: &Node) {
         self.unblock_with_reply(node, |reply| {
             node.stats.count_outside_batch(|stats| stats.count_call(self.waiting.command));
-            self.waiting.write_timeout(reply);
+            self.waiting.write_timeout(&node.stats, reply);
         });
     }
 

@@ -471,13 +471,32 @@ impl<'s> Keyspace<'s> {
     /// EXISTS and TTL do not set it, TOUCH always does.
     #[inline]
     pub fn read_with_touch_option(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
+        self.read_and_count(key, touch, || true)
+    }
+
+    /// Like [`Keyspace::read`], but a miss counts only if `causes_load` returns true.
+    #[inline(always)]
+    pub fn read_counting_miss_if(&self, key: &Key<'_>, causes_load: impl FnOnce() -> bool) -> Option<EntryRef<'_>> {
+        self.read_and_count(key, self.command_context.touch, causes_load)
+    }
+
+    /// Counts a miss for a key that exists, because a client loads it from the origin all the same.
+    pub fn count_reload(&self, key: &Key<'_>) {
+        let before = self.lookups.misses.replace(self.lookups.misses.get() + 1);
+        self.sample_reload(key, before.wrapping_add(self.options.random));
+    }
+
+    #[inline(always)]
+    fn read_and_count(&self, key: &Key<'_>, touch: bool, counts_miss: impl FnOnce() -> bool) -> Option<EntryRef<'_>> {
         let found = self.lookup_uncounted(key, touch);
         let count = |counter: &Cell<u64>| counter.replace(counter.get() + 1).wrapping_add(self.options.random);
         if found.is_some() {
             self.sample_read(key, found, touch, count(&self.lookups.hits));
             return found;
         }
-        self.sample_miss(key, touch, count(&self.lookups.misses));
+        if counts_miss() {
+            self.sample_miss(key, touch, count(&self.lookups.misses));
+        }
         self.lookups.has_missed.set(true);
         if self.interest.events().contains(EventClass::KEY_MISS) {
             self.observer.on_keyspace_event(EventClass::KEY_MISS, "keymiss", self.command_context.db, key.bytes);

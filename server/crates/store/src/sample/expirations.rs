@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use rondache_protocol::tables::Freshness;
 use rondache_vocabulary::sample::{Expirations, ExpiringKey};
 
-use super::miniatures::KeyId;
+use super::{
+    miniatures::KeyId,
+    tables::{FreshnessReader, is_stamp},
+};
 use crate::{
     Store,
     entry::{EntryRef, Marks, Value},
@@ -66,6 +70,7 @@ impl Store {
         if self.sampler.state.lock().miniatures.stored_keys().all(|key| key.ttl_ms == 0) {
             return Vec::new();
         }
+        let mut freshness_reader = FreshnessReader::new();
         let age_ms = |at_ms: u32| u32::try_from((now_ms as u32).wrapping_sub(at_ms).cast_signed()).unwrap_or(0);
         let mut families = BTreeMap::<u8, (Vec<KeyAndAge>, bool)>::new();
         self.scan_sampled_keys(&mut |db, hash, entry| {
@@ -82,15 +87,23 @@ impl Store {
             };
             let (keys, has_exempt_keys) = families.entry(key.family).or_default();
             *has_exempt_keys |= is_exempt;
-            if is_exempt || deadline_ms > now_ms + HORIZON_MS {
+
+            let freshness = freshness_reader.read(entry, key.family);
+            let expiry_ms = freshness.map_or(deadline_ms, |fresh| fresh.until_ms.min(deadline_ms));
+            if is_exempt || is_stamp(entry) || expiry_ms > now_ms + HORIZON_MS {
                 return;
             }
             let can_load_early = entry.marks().is_empty() && entry.value().as_string().is_some();
             let rule = rules.protecting_rule(db, entry.key()).filter(|_| can_load_early);
-            let due_ms = deadline_ms.saturating_sub(rule.map_or(0, |rule| rule.early_ms(hash)));
+            let due_ms = deadline_ms.saturating_sub(rule.map_or(0, |rule| rule.early_ms(hash))).min(expiry_ms);
             let written_ms = age_ms((deadline_ms as u32).wrapping_sub(key.ttl_ms));
             let idle_ms = key.read_ms.map(age_ms).filter(|ms| ms + RENEWAL_MS_MAX < written_ms.min(KEY_IDLE_MS_MAX));
-            let expiring = ExpiringKey { due_ms, ttl_ms: key.ttl_ms, idle_ms, can_load_early };
+            let expiring = ExpiringKey {
+                due_ms,
+                ttl_ms: freshness.map_or(key.ttl_ms, Freshness::ttl_ms),
+                idle_ms,
+                can_load_early: can_load_early && freshness.is_none(),
+            };
             keys.push((expiring, written_ms));
         });
         let weight = self.sampler.keys_per_sampled_key().round() as u32;

@@ -20,6 +20,7 @@ mod expirations;
 mod families;
 mod hot;
 mod miniatures;
+mod tables;
 #[cfg(test)]
 mod tests;
 
@@ -47,7 +48,7 @@ pub use self::{
 };
 use crate::{
     SHARDS, Store,
-    entry::{EntryRef, Value},
+    entry::{EntryRef, Marks, Value},
     key::Key,
     keyspace::{ExpiryRole, Keyspace},
     observer::EventClass,
@@ -308,6 +309,35 @@ impl Keyspace<'_> {
         if !(is_repeated && self.is_protected(key)) {
             self.sample_read(key, None, touch, count);
         }
+    }
+
+    /// Records the load of a key that still has a value. It is a miss at every size: no larger cache would have saved it.
+    pub(crate) fn sample_reload(&self, key: &Key<'_>, count: u64) {
+        let sampler = &self.store().sampler;
+        let read_mask = sampler.read_mask.load(Relaxed);
+        let is_drawn = count & read_mask == 0;
+        let cause = sampler.is_sampled(key.hash).then(|| self.cause_of_reload(key));
+        if !is_drawn && cause.is_none() {
+            return;
+        }
+
+        let Some(mut state) = sampler.state.try_lock() else { return };
+        let family = state.family_of(key.bytes, is_drawn);
+        if is_drawn {
+            state.families.count_reads(family, false, read_mask + 1);
+        }
+        if let Some(cause) = cause {
+            let weight = sampler.keys_per_sampled_key();
+            state.misses[0].iter_mut().for_each(|misses| *misses += weight);
+            state.families.count_miss_cause(family, cause, weight as u64);
+        }
+    }
+
+    fn cause_of_reload(&self, key: &Key<'_>) -> MissCause {
+        let is_invalidated = self.peek(key).is_none_or(|entry| {
+            entry.marks().contains(Marks::IN_DOUBT) || tables::is_far_from_expiry(entry, self.now_ms())
+        });
+        if is_invalidated { MissCause::Deleted } else { MissCause::Expired }
     }
 
     fn is_protected(&self, key: &Key<'_>) -> bool {

@@ -2,7 +2,11 @@
 //!
 //! A token shows that a load from the origin began after the key's last change. FILL refuses it if the key has changed
 //! since. So a stored value is outdated only if the origin itself was behind (see the rule option `LAG`).
+//!
+//! Each load counts as one miss, usually when FETCH gives its token. But a client that renews a value may find that
+//! another client has just done so, and return its token unused. So a renewal counts when its load ends.
 
+use rondache_protocol::tables::QUIET_FETCH;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -23,6 +27,9 @@ use crate::handlers::{
 /// The longest time for which `RELEASE … ABSENT` remembers that the origin has no value (ms). It is capped because
 /// `maxmemory` does not limit such records.
 const NEGATIVE_CACHE_TTL_MS_MAX: u64 = 3_600_000;
+
+/// Ends the token of a renewal, whose load is not counted yet.
+const RENEWAL_SUFFIX: &str = "r";
 
 fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
     let mut fetch = FetchOptions::default();
@@ -65,7 +72,6 @@ fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
 pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let fetch = parse_fetch_options(args)?;
-    ctx.ks.read(&key);
 
     let verdict = shield_verdict(ctx, &key, fetch)?;
     note_shield_verdict(ctx, &key, verdict);
@@ -78,10 +84,23 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ),
         Some(ReadVerdict::Value | ReadVerdict::Nil) | None => (None, 0),
     };
+
+    let exists = ctx.ks.exists(&key);
+    let is_renewal = fetch.renews && exists;
+    if !is_renewal && args.get(0) != QUIET_FETCH.as_bytes() {
+        if exists && token.is_some() {
+            ctx.ks.count_reload(&key);
+        } else {
+            // A client that the shield refuses a token asks again, or knows that the origin has no value.
+            ctx.ks.read_counting_miss_if(&key, || token.is_some() || verdict.is_none());
+        }
+    }
+
     ctx.reply.array(3);
     let deadline_ms = reply_value_and_get_deadline(ctx, &key)?;
+    let suffix = if is_renewal { RENEWAL_SUFFIX } else { "" };
     match token {
-        Some(Token(token)) => ctx.reply.bulk(format!("{token:016x}").as_bytes()),
+        Some(Token(token)) => ctx.reply.bulk(format!("{token:016x}{suffix}").as_bytes()),
         None => ctx.reply.null(),
     }
     ctx.reply.integer(match deadline_ms {
@@ -132,6 +151,8 @@ pub(super) fn fill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => return Err(CommandError::Syntax),
     };
+
+    count_if_renewal(ctx, &key, args);
     let protected = parse_token(args).and_then(|token| ctx.ks.fill_with_token(&key, token, ttl));
     match protected {
         Some(protected) => {
@@ -170,6 +191,12 @@ pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => return Err(CommandError::Syntax),
     };
+
+    let has_loaded = args.len() > 3;
+    if has_loaded {
+        count_if_renewal(ctx, &key, args);
+    }
+
     // At most an hour, so the cast is lossless.
     let is_valid =
         parse_token(args).is_some_and(|token| ctx.ks.release_lease(&key, token, absent_ms.map(|ms| ms as u32)));
@@ -177,9 +204,16 @@ pub(super) fn release(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     Ok(())
 }
 
+fn count_if_renewal(ctx: &Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>) {
+    if args.get(2).ends_with(RENEWAL_SUFFIX.as_bytes()) {
+        ctx.ks.count_reload(key);
+    }
+}
+
 /// Parses the token in the second argument. Returns `None` if it is malformed.
 fn parse_token(args: &Args<'_>) -> Option<Token> {
     let text = args.get(2);
+    let text = text.strip_suffix(RENEWAL_SUFFIX.as_bytes()).unwrap_or(text);
     let is_token = text.len() == 16 && text.iter().all(u8::is_ascii_hexdigit);
     is_token.then(|| u64::from_str_radix(std::str::from_utf8(text).ok()?, 16).ok()).flatten().map(Token)
 }

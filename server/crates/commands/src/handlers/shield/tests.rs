@@ -244,7 +244,7 @@ fn token_stores_a_value_once_for_its_own_key() {
 /// Gets a lease for the key with FETCH, and returns its token.
 fn fetch_lease_token(harness: &mut Harness, key: &str) -> String {
     let reply = harness.run_flattened(&format!("FETCH {key} RENEW"));
-    let token = reply.split(' ').find(|word| word.len() == 16).map(str::to_owned);
+    let token = reply.split(' ').find(|word| word.len() >= 16).map(str::to_owned);
     token.unwrap_or_else(|| panic!("no token: {reply}"))
 }
 

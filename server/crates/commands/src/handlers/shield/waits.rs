@@ -58,7 +58,6 @@ impl Ctx<'_, '_> {
     /// # Errors
     /// [`CommandError::Pending`] if the read cannot block, as in an MGET or a pipeline. It is then retried.
     pub(crate) fn wait_for_load(&mut self, key: &Key<'_>, wait_ms: u32, on_timeout: TimeoutReply) -> CommandResult {
-        self.ks.subtract_hits_and_misses(0, 1);
         if self.ks.command_context().reader.patience != LoadWaitMode::Blocks {
             return Err(CommandError::Pending);
         }

@@ -10,6 +10,7 @@ mod set;
 use std::borrow::Cow;
 
 use rondache_config::settings::Settings;
+use rondache_protocol::tables::QUIET_GET;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -83,15 +84,19 @@ pub(super) fn checked_string_len(settings: &Settings, offset: usize, len: usize)
 
 /// `GET key`
 fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    reply_string(ctx, &ctx.key(args, 1)).map(drop)
+    reply_string(ctx, &ctx.key(args, 1), || args.get(0) != QUIET_GET.as_bytes()).map(drop)
 }
 
 /// Replies as GET does. Returns whether the reply was a value whose TTL has not passed.
 #[inline(always)]
-fn reply_string(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
-    let found = ctx.ks.read(key);
+fn reply_string(
+    ctx: &mut Ctx<'_, '_>,
+    key: &Key<'_>,
+    nil_causes_load: impl Fn() -> bool + Copy,
+) -> Result<bool, CommandError> {
+    let found = ctx.ks.read_counting_miss_if(key, nil_causes_load);
     if ctx.ks.may_shield_change_reply(key, found) {
-        return protected::get(ctx, key);
+        return protected::get(ctx, key, nil_causes_load());
     }
     match found.map(|entry| entry.value().as_string().ok_or(WrongType)).transpose()? {
         Some(value) => ctx.strings.bulk(&mut ctx.reply, value),
@@ -141,7 +146,7 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.delete_as_expired(&key);
         return Ok(());
     }
-    let has_value = reply_string(ctx, &key)?;
+    let has_value = reply_string(ctx, &key, || true)?;
     if expiry.is_some() && !has_value {
         ctx.ks.record_write_to_absent(&key);
     }
@@ -225,7 +230,7 @@ fn mget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     ctx.reply.array(args.len() - 1);
     let mut hits = 0;
     for index in 1..args.len() {
-        match reply_string(ctx, &ctx.key(args, index)) {
+        match reply_string(ctx, &ctx.key(args, index), || true) {
             Ok(is_hit) => hits += u64::from(is_hit),
             // A key of another type counts as missing.
             Err(CommandError::WrongType(_)) => ctx.reply.null(),

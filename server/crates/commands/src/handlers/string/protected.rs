@@ -21,7 +21,7 @@ const STORING_COMMANDS: &[&str] = &["set", "setex", "psetex", "setnx", "mset", "
 
 /// Replies to a read of a shielded key that is missing or near expiry. Returns whether it sent an unexpired value.
 #[cold]
-pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandError> {
+pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, nil_causes_load: bool) -> Result<bool, CommandError> {
     match shield_verdict(ctx, key)? {
         None | Some(ReadVerdict::Value) => match reply_value_and_get_deadline(ctx, key)? {
             Some(Some(deadline_ms)) if deadline_ms <= ctx.now_ms() => {
@@ -35,7 +35,19 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<bool, CommandE
             }
             found => return Ok(found.is_some()),
         },
-        Some(ReadVerdict::Wait(wait_ms)) => ctx.wait_for_load(key, wait_ms, TimeoutReply::Null)?,
+        Some(ReadVerdict::Wait(wait_ms)) => {
+            // The read counts when its wait ends.
+            ctx.ks.subtract_hits_and_misses(0, nil_causes_load.into());
+            ctx.wait_for_load(key, wait_ms, TimeoutReply::Null)?;
+        }
+        // The client loads the key early, so its read was no hit after all.
+        Some(ReadVerdict::Lease) if ctx.ks.exists(key) => {
+            ctx.ks.subtract_hits_and_misses(1, 0);
+            if nil_causes_load {
+                ctx.ks.count_reload(key);
+            }
+            ctx.reply.null();
+        }
         Some(ReadVerdict::Lease | ReadVerdict::Nil | ReadVerdict::Absent(_)) => ctx.reply.null(),
     }
     Ok(false)
