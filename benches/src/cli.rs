@@ -24,6 +24,8 @@ enum Subcommands {
     Run(commands::run::RunArgs),
     /// Give several servers the same load in turns and print ratios
     Compare(commands::compare::CompareArgs),
+    /// Time long pipelines through one node of a cluster, with a round trip, beside single servers
+    Pipelines(commands::pipelines::PipelinesArgs),
     /// Compare eviction policies on traces at equal memory
     Hitratio(commands::hitratio::HitRatioArgs),
     /// Show what PostgreSQL sees behind the shield and behind other servers, with unmodified clients
@@ -47,6 +49,7 @@ impl Cli {
             Subcommands::Soak(args) => commands::soak::run(args),
             Subcommands::Run(args) => commands::run::run(args),
             Subcommands::Compare(args) => commands::compare::run(args),
+            Subcommands::Pipelines(args) => commands::pipelines::run(args),
             Subcommands::Hitratio(args) => commands::hitratio::run(args),
             Subcommands::Shield(args) => commands::shield::run(args),
             Subcommands::Client(args) => commands::client::run(args),

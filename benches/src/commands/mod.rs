@@ -5,6 +5,7 @@ pub mod client;
 pub mod compare;
 pub mod hitratio;
 pub mod lookaside;
+pub mod pipelines;
 pub mod run;
 pub mod servers;
 pub mod shield;
