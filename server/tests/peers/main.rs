@@ -2,6 +2,7 @@
 //! that form themselves (`replicas`).
 
 mod basics;
+mod batches;
 mod blocking;
 mod formed;
 mod idle;

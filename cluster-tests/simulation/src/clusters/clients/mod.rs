@@ -346,6 +346,7 @@ impl Client {
         let (progress, blocked_locally) = (entry.make_progress(key, now.instant), entry.blocked_locally);
         match progress {
             Progress::Waiting => State::Waiting(call, key),
+            Progress::Yield => unreachable!("simulated requests take no time"),
             Progress::Partial => unreachable!("simulated values are short"),
             Progress::Written(unacked) => State::Confirming(call, key, replica_ack_future(node, unacked)),
             Progress::Complete => {

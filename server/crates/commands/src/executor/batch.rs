@@ -7,6 +7,7 @@
 //! connection.
 
 use std::{
+    ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
 };
@@ -26,7 +27,7 @@ use rondache_request::{
     args::{Args, LongArg, OwnedArgs},
     error::CommandError,
     failure::ForwardFailure,
-    keys::{HashedKey, HashedKeys},
+    keys::{HashedKey, HashedKeys, subcommand_or_own_spec},
     table::LastCommand,
 };
 use rondache_store::{
@@ -42,10 +43,14 @@ use super::{
     },
     foreign,
 };
-use crate::handlers::{ctx::Command, long_replies::LongReplies, registry};
+use crate::handlers::{
+    ctx::{BlockingContext, Command, PipelineOrder},
+    long_replies::LongReplies,
+    registry,
+};
 
 /// The largest number of requests in a batch.
-pub(crate) const BATCH_LEN_MAX: usize = 64;
+pub const BATCH_LEN_MAX: usize = 64;
 
 /// The largest number of keys that are prefetched for commands with several keys. More would evict each other from the
 /// processor's cache.
@@ -58,7 +63,10 @@ const PREFETCH_ARGS_MAX: usize = 4096;
 pub const REPLY_FLUSH_THRESHOLD_BYTES: usize = 256 * 1024;
 
 /// A pipeline that has run for longer than this yields to other clients.
-const YIELD_AFTER_MS: u64 = 1;
+pub const YIELD_AFTER_MS: u64 = 1;
+
+/// A longer message is not held, because that would copy it.
+const HELD_MESSAGE_LEN_MAX: usize = 64 * 1024;
 
 /// Why a batch ended.
 #[derive(Debug)]
@@ -415,10 +423,14 @@ fn run_or_forward_request(
     mode: &mut BatchMode<'_>,
 ) -> Option<BatchEnd> {
     if let BatchMode::Collect(remote) = mode
-        && planned.index.and_then(registry::by_index).is_some_and(|command| command.is_barrier)
+        && let Some(command) = planned.index.and_then(registry::by_index)
+        && command.order != PipelineOrder::BySlot
         && remote.has_requests()
     {
-        return Some(BatchEnd::Before(DelayReason::Replies));
+        if needs_next_batch(session, command, &planned.args, &**remote) {
+            return Some(BatchEnd::Before(DelayReason::Replies));
+        }
+        executor.conditions.holds_messages = true;
     }
     let mut command_context = executor.keyspace_context_for(session);
     if let BatchMode::Serve(served) = mode {
@@ -469,6 +481,32 @@ fn run_or_forward_request(
         (Outcome::Done | Outcome::Unknown, _) => {}
     }
     session.modes.closes.then_some(BatchEnd::Close)
+}
+
+/// Whether a command must wait until the batch's remote requests have their replies. A transaction waits already when
+/// such a command is queued, so EXEC needs no check.
+#[inline(never)]
+fn needs_next_batch(
+    session: &Session,
+    command: &Command,
+    args: &Args<'_>,
+    remote: &dyn RemoteRequestCollector,
+) -> bool {
+    let has_local_work = || remote.has_held_messages() || remote.has_split_commands();
+
+    match command.order {
+        PipelineOrder::BySlot => false,
+        // A transaction may publish at its owner. A cluster client's SPUBLISH may have to be redirected.
+        PipelineOrder::Message => {
+            session.transaction.is_some() || session.caller.is_redirected() || args.encoded_len() > HELD_MESSAGE_LEN_MAX
+        }
+        PipelineOrder::AfterMessages => remote.has_held_messages(),
+        PipelineOrder::AfterLocal => has_local_work(),
+        PipelineOrder::AfterLocalIfAdmin => {
+            has_local_work() && subcommand_or_own_spec(command.spec, args).flags.contains(Flags::ADMIN)
+        }
+        PipelineOrder::AfterAll => true,
+    }
 }
 
 /// The executed requests of a batch, for CLIENT LIST.
@@ -662,6 +700,41 @@ impl Runner {
         }
         end.unwrap_or(BatchEnd::Close)
     }
+
+    /// Runs PUBLISH and SPUBLISH requests that were held. They have passed all checks when they arrived. Returns the
+    /// place of each reply in `out`.
+    pub fn publish_held<'r>(
+        &mut self,
+        node: &Node,
+        session: &mut Session,
+        requests: impl Iterator<Item = &'r [u8]>,
+        out: &mut Vec<u8>,
+    ) -> Vec<Range<usize>> {
+        let mut ks = node.keyspace();
+        let mut executor = Executor::new(node, &self.settings, &mut ks, &mut self.tools);
+        executor.conditions.caller = session.caller;
+
+        let mut ranges = Vec::new();
+        let mut replies = Vec::new();
+        for request in requests {
+            ranges.clear();
+            // Cannot fail: the request was parsed before.
+            let _ = RequestParser::new(RequestLimits::for_accepted_requests()).next(request, 0, &mut ranges);
+            let args = Args::new(request, &ranges);
+
+            let reply_from = out.len();
+            if let Some(command) = executor.settings.command_index(args.get(0)).and_then(registry::by_index) {
+                // These handlers neither fail nor block.
+                let _ =
+                    executor.call_handler(session, command, &args, HashedKeys::default(), BlockingContext::Never, out);
+                executor.stats.count_call(command.index);
+            }
+            replies.push(reply_from..out.len());
+        }
+
+        executor.timer.finish(executor.stats);
+        replies
+    }
 }
 
 /// Keeps only EXEC's reply among the replies of a forwarded transaction, which begin at `from` in `out`. If the batch
@@ -684,6 +757,12 @@ fn keep_only_exec_reply(out: &mut Vec<u8>, from: usize, ends: &mut Vec<(Status, 
 pub trait RemoteRequestCollector {
     /// Whether any request has been collected.
     fn has_requests(&self) -> bool;
+
+    /// Whether a PUBLISH or an SPUBLISH waits for earlier requests.
+    fn has_held_messages(&self) -> bool;
+
+    /// Whether a command or a transaction was split over slots. Its parts for this node have not run yet.
+    fn has_split_commands(&self) -> bool;
 
     /// Queues a request for another node. `raw` is its RESP encoding, if that can be forwarded as it is. `at` is the
     /// offset at which its reply belongs among the local replies. Returns `None` if the batch continues.

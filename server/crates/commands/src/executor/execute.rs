@@ -123,6 +123,8 @@ pub(crate) struct BatchConditions {
     /// expired keys. In that role a write would not be replicated. So the batch's writes must wait for the next batch,
     /// even if the pause ends meanwhile.
     pub(crate) began_paused: bool,
+    /// Whether PUBLISH and SPUBLISH are held, because the batch has remote requests.
+    pub(crate) holds_messages: bool,
     /// The size of request or reply from which [`Executor::log_large_request_or_reply`] must be called.
     logged_bytes_min: u64,
 }
@@ -186,6 +188,7 @@ impl<'e, 's> Executor<'e, 's> {
             reads_replicas: false,
             role: ks.command_context().role,
             began_paused: false,
+            holds_messages: false,
             logged_bytes_min,
         };
         let ThreadResources { stats, shared_runs, scratch } = tools;

@@ -14,7 +14,7 @@ use rondache_request::{
 use rondache_store::scan::SlotCursor;
 
 use super::execute::{Executor, PreparedCommand};
-use crate::handlers::generic;
+use crate::handlers::{generic, registry};
 
 /// The error for keys in several slots. It begins with Redis Cluster's text, which clients check.
 pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
@@ -27,6 +27,8 @@ pub(crate) const CROSS_SLOT: CommandError = CommandError::coded(
 pub enum ExecutionTarget {
     /// On this node.
     Here,
+    /// On this node, once the earlier requests of the batch have their replies.
+    Held,
     /// At the owner of this slot. The owner may be this node: a local request takes this route if an earlier request
     /// for the slot still waits, so that it does not overtake that request.
     Owner(u16),
@@ -95,6 +97,10 @@ impl Executor<'_, '_> {
         planned: &PreparedCommand<'_>,
         reads_replica: bool,
     ) -> Result<ExecutionTarget, CommandError> {
+        if registry::publishes(spec) {
+            return Ok(if self.conditions.holds_messages { ExecutionTarget::Held } else { ExecutionTarget::Here });
+        }
+
         let (db, args) = (self.ks.database(), &planned.args);
         if let Some(place) = self.route_keyspace_command(db, spec, args)? {
             return Ok(place);

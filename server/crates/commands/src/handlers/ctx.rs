@@ -238,8 +238,24 @@ pub struct Command {
     pub spec: &'static CommandSpec,
     /// The function that executes the command.
     pub handler: Handler,
-    /// Whether the command waits until the earlier remote requests of its pipeline have their replies.
-    pub(crate) is_barrier: bool,
+    pub(crate) order: PipelineOrder,
+}
+
+/// Which earlier requests of its pipeline a command must not overtake in a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PipelineOrder {
+    /// Only the requests for its own slots.
+    BySlot,
+    /// All requests, so that subscribers find the earlier writes. Later requests need not wait for the message.
+    Message,
+    /// Held messages, too. A script may publish, and a client's messages keep their order.
+    AfterMessages,
+    /// Held messages, and this node's parts of split commands. SUBSCRIBE, SCAN or SHUTDOWN would show the wrong order.
+    AfterLocal,
+    /// The same, but only for an administrative subcommand, such as CLIENT KILL.
+    AfterLocalIfAdmin,
+    /// All requests. They must not abort the transaction of a WATCH, and must end under the user who has sent them.
+    AfterAll,
 }
 
 impl Command {

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use rondache_protocol::command::{self, CommandSpec, ConnectionEffect, Flags};
+use rondache_protocol::command::{self, CommandSpec, ConnectionEffect, Flags, Spread};
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},
@@ -11,7 +11,7 @@ use rondache_request::{
 
 use super::{
     acl, bitmap, connection,
-    ctx::{Command, Ctx, Handler, HandlerList},
+    ctx::{Command, Ctx, Handler, HandlerList, PipelineOrder},
     expiry, generic, geo, hash, hyperloglog, list, pubsub, scripting, server, set, shield, stream, string, topology,
     transaction, zset,
 };
@@ -22,7 +22,7 @@ static COMMANDS: LazyLock<Box<[Option<Command>]>> = LazyLock::new(|| {
         .map(|(spec, index)| {
             let handler = find_handler(spec)?;
             let handler: Handler = if has_counterparts(spec) { run_own_command } else { handler };
-            Some(Command { index, spec, handler, is_barrier: is_barrier(spec) })
+            Some(Command { index, spec, handler, order: pipeline_order(spec) })
         })
         .collect()
 });
@@ -62,12 +62,24 @@ fn run_own_command(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
 }
 
-/// Whether a command must wait for the replies to the client's earlier remote requests. PUBLISH waits, so that
-/// subscribers can read the earlier writes. WATCH waits, so that they do not abort its transaction. A login or RESET
-/// waits, so that the earlier requests end under the user who has sent them.
-fn is_barrier(spec: &CommandSpec) -> bool {
-    use ConnectionEffect::{LogsIn, Resets, Watches};
-    spec.flags.contains(Flags::PUBSUB | Flags::MAY_REPLICATE) || matches!(spec.connection, LogsIn | Resets | Watches)
+fn pipeline_order(spec: &CommandSpec) -> PipelineOrder {
+    use ConnectionEffect::{LogsIn, Resets, Subscribes, Watches};
+
+    match spec.connection {
+        LogsIn | Resets | Watches => PipelineOrder::AfterAll,
+        Subscribes => PipelineOrder::AfterLocal,
+        _ if publishes(spec) => PipelineOrder::Message,
+        _ if spec.flags.contains(Flags::RUNS_COMMANDS) => PipelineOrder::AfterMessages,
+        _ if spec.flags.contains(Flags::ADMIN) || spec.spread == Spread::Cursor => PipelineOrder::AfterLocal,
+        _ if !spec.subcommands.is_empty() => PipelineOrder::AfterLocalIfAdmin,
+        _ => PipelineOrder::BySlot,
+    }
+}
+
+/// Whether the command is PUBLISH or SPUBLISH.
+#[inline]
+pub(crate) fn publishes(spec: &CommandSpec) -> bool {
+    spec.flags.contains(Flags::PUBSUB.union(Flags::MAY_REPLICATE))
 }
 
 /// The command at an index that [`command::lookup`] returned.

@@ -9,9 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_clients::hub::broadcasts::take_published_bytes;
 use rondache_commands::{
     executor::{
-        batch::{BatchEnd, BatchMode, DelayReason, Input, RemoteRequestCollector},
+        batch::{
+            BATCH_LEN_MAX, BatchEnd, BatchMode, DelayReason, Input, REPLY_FLUSH_THRESHOLD_BYTES,
+            RemoteRequestCollector, YIELD_AFTER_MS,
+        },
         execute::{Executor, PreparedCommand, RemoteRoute},
         place::ExecutionTarget,
     },
@@ -75,6 +79,8 @@ pub enum Progress {
     /// Many reply bytes are buffered. Send the complete replies to the client first: see
     /// `RemoteBatch::take_ready_replies`.
     Partial,
+    /// The batch has more to run on this node. Let the worker's other connections run first.
+    Yield,
     /// Every request of the batch has a reply or has failed.
     Complete,
 }
@@ -86,12 +92,14 @@ pub struct EntryNode<'e> {
     worker: &'e mut Worker,
     /// A blocking command whose slot has moved to this node. From now on it waits here, like a local one.
     pub blocked_locally: Option<BlockedHandle>,
+    /// The bytes that held messages have queued for other nodes.
+    pub(crate) published_bytes: usize,
 }
 
 impl<'e> EntryNode<'e> {
     /// Joins a session and its worker for one batch.
     pub fn new(node: &'e Arc<Node>, session: &'e mut Session, worker: &'e mut Worker) -> Self {
-        Self { node, session, worker, blocked_locally: None }
+        Self { node, session, worker, blocked_locally: None, published_bytes: 0 }
     }
 
     /// Executes a batch. Returns why it ended, and a handle for its requests that still await remote replies or
@@ -158,6 +166,16 @@ impl<'e> EntryNode<'e> {
             if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
                 remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
             }
+            if remote.has_ready_message() {
+                take_published_bytes();
+                remote.publish_ready_messages(node, self.session, &mut self.worker.runner);
+                self.published_bytes += take_published_bytes();
+
+                if remote.has_ready_message() && end_turn_if_over(remote, now) {
+                    return Progress::Yield;
+                }
+                continue;
+            }
             if remote.unresolved == 0 && !remote.unacked.is_empty() {
                 return Progress::Written(std::mem::take(&mut remote.unacked));
             }
@@ -194,7 +212,7 @@ impl<'e> EntryNode<'e> {
                     continue;
                 }
                 remote.fail_reads_at_busy_peers(routing);
-                if remote.items.iter().any(|item| matches!(item.state, State::Sent { .. })) {
+                if remote.has_requests_in_flight() {
                     node.cluster.problems.raise(
                         problems::ONE_TIME_PROBLEM_TTL,
                         "requests have failed because another node did not reply within request-deadline".to_owned(),
@@ -212,11 +230,12 @@ impl<'e> EntryNode<'e> {
             }
             let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
             self.worker.links.dispatch(key, routing, now, &mut local_indexes);
-            if !local_indexes.is_empty() {
-                self.run_requests_locally(key, &local_indexes, now);
-            }
+            let must_yield = !local_indexes.is_empty() && self.run_requests_locally(key, &local_indexes, now);
             local_indexes.clear();
             self.worker.local_indexes = local_indexes;
+            if must_yield {
+                return Progress::Yield;
+            }
         }
     }
 
@@ -263,37 +282,52 @@ impl<'e> EntryNode<'e> {
         true
     }
 
-    /// Executes the requests that this node must run itself: requests for slots that it now owns, and its part of split
-    /// commands.
-    fn run_requests_locally(&mut self, key: RemoteBatchKey, local_indexes: &[usize], now: Instant) {
-        let Some(mut remote) = self.worker.links.check_out_batch(key) else { return };
+    /// Executes the requests that this node must run itself: its part of split commands, the requests behind them, and
+    /// requests for slots that it now owns. Returns whether it has stopped to let other connections run.
+    fn run_requests_locally(&mut self, key: RemoteBatchKey, local_indexes: &[usize], now: Instant) -> bool {
+        let Some(mut remote) = self.worker.links.check_out_batch(key) else { return false };
         // If the process was frozen while the requests waited, other nodes may have taken over its slots. Run nothing
         // until the node has checked that it still owns them.
         let may_run = self.node.cluster.guard.may_run_requests(clock::boot_ms());
         let mut rest = if may_run { local_indexes } else { &[] };
         self.worker.runner.tools.scratch.clear();
-        while let Some((first, others)) = rest.split_first() {
-            let mut last = *first;
-            let run_len = 1 + others
-                .iter()
-                .take_while(|index| can_share_batch(&remote, std::mem::replace(&mut last, **index), **index))
-                .count();
+
+        let full_at = BUFFERED_REPLY_BYTES_MAX.max(remote.replies.len() + REPLY_FLUSH_THRESHOLD_BYTES);
+        let unresolved_before = remote.unresolved;
+        let mut must_yield = false;
+        while !rest.is_empty() && !must_yield && remote.replies.len() < full_at {
+            let pairs = rest.windows(2).take(BATCH_LEN_MAX - 1);
+            let run_len = 1 + pairs.take_while(|pair| can_share_batch(&remote, pair[0], pair[1])).count();
             let (run, behind) = rest.split_at(run_len);
-            self.run_local_batch(&mut remote, run, now);
+            if !self.run_local_batch(&mut remote, run, full_at, now) {
+                break;
+            }
+
             rest = behind;
+
+            // Refused requests do not count. The next turn would begin with them again, and never get further.
+            let has_run_many = unresolved_before - remote.unresolved >= BATCH_LEN_MAX;
+            must_yield = has_run_many && !rest.is_empty() && end_turn_if_over(&mut remote, now);
         }
+
+        // A full buffer cannot go to the client while earlier replies are under way. Their arrival ends the backoff.
+        let continues_at_once =
+            if remote.replies.len() >= full_at { !remote.has_requests_in_flight() } else { must_yield };
         let is_waiting = |index: &usize| remote.items.get(*index).is_some_and(|item| item.state == State::Waiting);
-        let is_refused = remote.schedule.pause.is_none() && local_indexes.iter().any(is_waiting);
+        let backs_off = !continues_at_once && remote.schedule.pause.is_none() && local_indexes.iter().any(is_waiting);
+
         self.worker.links.check_in_batch(key, remote);
-        if is_refused {
+        if backs_off {
             self.worker.links.back_off_batch(key, now);
         }
+        must_yield
     }
 
-    /// Executes consecutive requests of `remote` on this node, as one batch, and stores their replies.
-    fn run_local_batch(&mut self, remote: &mut RemoteBatch, indexes: &[usize], now: Instant) {
-        let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
-        let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return };
+    /// Executes consecutive requests of `remote` on this node, as one batch, until the replies have `full_at` bytes.
+    /// Returns `false` if it has stopped early. Later requests must not run then, or they would overtake the rest.
+    fn run_local_batch(&mut self, remote: &mut RemoteBatch, indexes: &[usize], full_at: usize, now: Instant) -> bool {
+        let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return false };
+        let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return false };
         let (node, own, worker) = (self.node, &mut *self.session, &mut *self.worker);
         let request_options = remote.options_of_attempt(first, now);
         let group = RequestGroup {
@@ -303,7 +337,7 @@ impl<'e> EntryNode<'e> {
             requests: remote.requests.get(first.request.start..last.request.end).unwrap_or_default(),
         };
         let (preface, mut from) = (remote.preface(Target::Here).map(Arc::new), remote.replies.len());
-        let out = (&mut remote.replies, usize::MAX);
+        let out = (&mut remote.replies, full_at);
         let end = if request_options.is_unit && first.target == Target::Here {
             // These commands of a transaction concern the connection itself. The watch has been checked before.
             forget_watch(own, &mut node.keyspace());
@@ -311,11 +345,16 @@ impl<'e> EntryNode<'e> {
         } else {
             let mut session = Session::for_request(own.client.clone(), &request_options);
             session.remote.preface = preface;
+            if let Kind::Plain(_) = remote.kind {
+                // If one of the requests stalls the node, the writes behind it are late.
+                session.input_since_ms = own.input_since_ms;
+            }
             worker.run_group(node, (&mut session, &mut own.watch), &group, out)
         };
         if matches!((&remote.kind, &worker.ends[..]), (Kind::Watch { is_first: true }, [(Status::Done, _)])) {
             own.remote.watched = Slots::None;
         }
+        let is_delayed = matches!(end, BatchEnd::Before(_));
         if let BatchEnd::Blocked(mut blocked) = end {
             blocked.is_silent = remote.items[indexes[0]].is_silent;
             // The command is blocked on this node now, and waits like a local one. It was the only remote request.
@@ -345,7 +384,21 @@ impl<'e> EntryNode<'e> {
             }
             from = *end;
         }
+
+        !is_delayed && worker.ends.len() == indexes.len()
     }
+}
+
+/// Returns whether the batch has used up the turn that began at `began`. If so, extends its deadline by that time: the
+/// deadline limits the wait for other nodes.
+fn end_turn_if_over(remote: &mut RemoteBatch, began: Instant) -> bool {
+    let elapsed = clock::instant().saturating_duration_since(began);
+    let is_over = elapsed > Duration::from_millis(YIELD_AFTER_MS);
+
+    if is_over && let Some(deadline) = &mut remote.schedule.deadline {
+        *deadline += elapsed;
+    }
+    is_over
 }
 
 /// Whether the requests at the indexes `before` and `after` can run in one call of `run_local_batch`.
@@ -376,6 +429,14 @@ impl RemoteRequestCollector for RemoteBatch {
         !self.is_empty()
     }
 
+    fn has_held_messages(&self) -> bool {
+        self.held_messages > 0
+    }
+
+    fn has_split_commands(&self) -> bool {
+        !self.gathers.is_empty() || !self.transactions.is_empty()
+    }
+
     /// Adds a request to the batch. A request that needs a batch of its own waits until the earlier requests have their
     /// replies.
     fn add_request(
@@ -397,26 +458,25 @@ impl RemoteRequestCollector for RemoteBatch {
         let is_unit = matches!(place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
         let is_watched = (is_watch || is_unit) && (session.watch.is_some() || session.remote.watched != Slots::None);
         let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
+        let units = if matches!(place, ExecutionTarget::Units) { split_transaction(executor, session) } else { None };
         let is_last = is_blocking
             || is_watch
             || is_watched
             || selects.is_some()
+            || units.as_ref().is_some_and(|units| !units.can_share_batch())
             || matches!(
                 place,
                 ExecutionTarget::Everywhere(_)
                     | ExecutionTarget::AllSlots(_)
-                    | ExecutionTarget::Units
                     | ExecutionTarget::FirstReady
                     | ExecutionTarget::Rename
             );
-        // A request for one of this node's own slots normally runs at once. It gets here only if it must not overtake
-        // an earlier command that was split over slots. Leave it to the next batch, which runs it as an ordinary local
-        // request.
-        let is_local = matches!(place, ExecutionTarget::Owner(slot) | ExecutionTarget::Unit(slot)
-            if !self.gathers.is_empty() && executor.node.cluster.routing.is_mine(slot));
+        // Local writes are confirmed only at the end of the batch, so a message behind them would wait for the load, too.
+        let delays_messages =
+            self.has_held_messages() && spec.is_some_and(|spec| may_wait_for_load(executor, spec, planned));
         // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
         // blocking.
-        if (is_last || is_local) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
+        if (is_last || delays_messages) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(DelayReason::Replies));
         }
         // Send the user only if the owner must check ACLs itself: for the commands of scripts, the keys that SORT's
@@ -458,6 +518,7 @@ impl RemoteRequestCollector for RemoteBatch {
         let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
         match place {
             ExecutionTarget::Here => {}
+            ExecutionTarget::Held => self.hold_message(new_request, &planned.args),
             ExecutionTarget::Owner(slot) => {
                 let new_request = NewRequest { slot, ..new_request };
                 let new_request =
@@ -483,12 +544,21 @@ impl RemoteRequestCollector for RemoteBatch {
             }
             ExecutionTarget::Unit(slot) => {
                 if is_last {
-                    self.kind = Kind::Transaction(Transaction { units: None, selects });
+                    self.kind = Kind::Transaction(Transaction { new_request, selects });
                 }
                 push_single_slot_transaction(executor, session, NewRequest { slot, ..new_request }, self);
                 discard_queue(session);
             }
-            ExecutionTarget::Units => push_cross_slot_transaction(executor, session, new_request, self),
+            ExecutionTarget::Units => {
+                if is_last {
+                    self.kind = Kind::Transaction(Transaction { new_request, selects });
+                }
+                if let Some(units) = units {
+                    units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
+                    self.push_transaction(units, new_request);
+                }
+                discard_queue(session);
+            }
             ExecutionTarget::FirstReady => {
                 let waiting = CrossSlotBlockingPop::new(executor.ks.database(), &planned.args, timeout(), new_request);
                 self.kind = Kind::FirstReady(Box::new(waiting));
@@ -573,6 +643,17 @@ fn may_get_lease(settings: &Settings, db: usize, planned: &PreparedCommand<'_>) 
         || command.spec.flags.contains(Flags::SHIELDED) && planned.args.from(1).any(is_protected)
 }
 
+/// Whether the request is a read that waits if another client is loading one of its keys.
+#[inline]
+fn may_wait_for_load(executor: &Executor<'_, '_>, spec: &CommandSpec, planned: &PreparedCommand<'_>) -> bool {
+    let context = executor.ks.command_context();
+    let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
+
+    spec.flags.contains(Flags::SHIELDED)
+        && context.reader.patience != LoadWaitMode::None
+        && keys.any(|key| executor.settings.shield.protecting_rule(context.db, key).is_some())
+}
+
 /// Adds the data that the shield needs to a read: the client's id, and whether it can wait for another client's load.
 fn with_shield_reader(
     executor: &Executor<'_, '_>,
@@ -586,15 +667,9 @@ fn with_shield_reader(
         return new_request;
     }
     let reader = executor.ks.command_context().reader;
-    let mut keys = planned.args.from(1).take(if spec.single_key { 1 } else { usize::MAX });
     let is_alone = || new_request.at == 0 && remote.is_empty();
     let patience = match reader.patience {
-        LoadWaitMode::None => LoadWaitMode::None,
-        _ if !keys
-            .any(|key| executor.settings.shield.protecting_rule(executor.ks.command_context().db, key).is_some()) =>
-        {
-            LoadWaitMode::None
-        }
+        _ if !may_wait_for_load(executor, spec, planned) => LoadWaitMode::None,
         // Let the read block at the owner only if it is alone in its batch. Otherwise this node polls by retrying it.
         LoadWaitMode::Blocks if is_alone() => LoadWaitMode::Blocks,
         // A batch's replies are sent together, so the wait would delay the earlier callers, too.
@@ -650,23 +725,17 @@ fn push_single_slot_transaction(
     });
 }
 
-/// Adds the open transaction as one request per slot.
-fn push_cross_slot_transaction(
-    executor: &mut Executor<'_, '_>,
-    session: &mut Session,
-    new_request: NewRequest,
-    remote: &mut RemoteBatch,
-) {
-    let Some(queued) = session.transaction.take() else { return };
+/// Splits the open transaction into one unit per slot. It stays open.
+#[inline(never)]
+fn split_transaction(executor: &Executor<'_, '_>, session: &Session) -> Option<CrossSlotTransaction> {
+    let queued = session.transaction.as_ref()?;
     let watched = if let Slots::One(slot) = session.watched_slots(&executor.node.store) { Some(slot) } else { None };
-    let mut units = CrossSlotTransaction::new(new_request, watched);
+
+    let mut units = CrossSlotTransaction::new(session.request_options(), watched);
     units.group_commands_by_slot(executor.ks.database(), queued.specs(), |spec, args, requests| {
         encode_queued_command(session, spec, args, requests)
     });
-    units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
-    units.start_stage(remote);
-    remote.kind = Kind::Transaction(Transaction { units: Some(Box::new(units)), selects: queued.selected_db() });
-    discard_queue(session);
+    Some(units)
 }
 
 /// Encodes a queued command for the node that runs its transaction.

@@ -73,6 +73,10 @@ impl Connection {
                     true
                 }
                 Some(Progress::Partial) => self.send_ready_replies(key).await,
+                Some(Progress::Yield) => {
+                    tokio::task::yield_now().await;
+                    true
+                }
                 Some(Progress::Waiting) => self.take_input_while_blocked(may_read).await,
                 None => false,
             };
@@ -115,6 +119,7 @@ impl Connection {
         }
         let mut entry = EntryNode::new(&self.node, &mut self.session, worker);
         let progress = entry.make_progress(key, Instant::now());
+        self.published_bytes += entry.published_bytes;
         if let Some(blocked) = entry.blocked_locally.take() {
             *end = BatchEnd::Blocked(blocked);
         }

@@ -13,6 +13,7 @@
 pub(crate) mod all_slots;
 pub(crate) mod blocking;
 pub(crate) mod first_ready;
+mod messages;
 pub(crate) mod rename;
 #[cfg(test)]
 mod tests;
@@ -37,8 +38,12 @@ use rondache_store::keyspace::WrittenSlot;
 use rondache_system::clock;
 
 use self::{
-    all_slots::AllSlots, blocking::Blocking, first_ready::CrossSlotBlockingPop, rename::CrossSlotRename,
-    transaction::Transaction, wait::WaitCommandState,
+    all_slots::AllSlots,
+    blocking::Blocking,
+    first_ready::CrossSlotBlockingPop,
+    rename::CrossSlotRename,
+    transaction::{CrossSlotTransaction, Transaction},
+    wait::WaitCommandState,
 };
 use super::merge::SplitCommand;
 
@@ -55,8 +60,11 @@ pub struct RemoteBatch {
     /// The replies to the remote requests in `items`.
     pub(crate) replies: Vec<u8>,
     pub(crate) gathers: Vec<SplitCommand>,
-    /// The number of requests that have neither a reply nor a failure.
+    pub(crate) transactions: Vec<CrossSlotTransaction>,
+    /// The number of requests that have neither a reply nor a failure, without held messages.
     pub(crate) unresolved: usize,
+    /// The number of requests in [`State::Held`].
+    pub(crate) held_messages: usize,
     /// Writes that ran on this node, and that replicas must confirm before any reply is sent. A write's `nth` field, if
     /// set, is the index of its request in `items`.
     pub(crate) unacked: Vec<UnackedWrite>,
@@ -147,7 +155,7 @@ pub(crate) enum Kind {
     Everywhere,
     /// A command on all keys, such as KEYS or FLUSHALL.
     AllSlots(Box<AllSlots>),
-    /// A transaction that spans slots, contains SELECT, or has watched keys.
+    /// A transaction that has several stages, watched keys, a SELECT, or a part without keys.
     Transaction(Transaction),
 }
 
@@ -334,6 +342,11 @@ impl RemoteBatch {
         self.unresolved > 0 && self.items.iter().any(|item| item.state == State::Waiting)
     }
 
+    /// Whether a request was sent, and has no reply yet.
+    pub(crate) fn has_requests_in_flight(&self) -> bool {
+        self.items.iter().any(|item| matches!(item.state, State::Sent { .. }))
+    }
+
     /// Whether a request may be sent before its pause is over, because its slot's route has changed since the last
     /// attempt.
     pub(crate) fn has_new_route(&self, routing: &Routing) -> bool {
@@ -385,6 +398,8 @@ impl RemoteBatch {
         self.items.clear();
         self.items.shrink_to(1024);
         self.gathers.clear();
+        self.transactions.clear();
+        self.held_messages = 0;
         self.unacked.clear();
         self.written.clear();
         (self.may_enter_slow_log, self.client) = (false, None);
@@ -420,6 +435,8 @@ pub(crate) enum Target {
 pub(crate) enum State {
     /// To be sent, or run here, as soon as its slot has an owner.
     Waiting,
+    /// A message that is published once the requests before it have ended.
+    Held,
     /// Sent, without a reply yet.
     Sent {
         /// The receiver.
@@ -468,13 +485,21 @@ pub(crate) struct RemoteRequest {
     pub(crate) is_silent: bool,
     /// Whether the request waits because its slot has too few replicas.
     pub(crate) lacks_replicas: bool,
-    /// The index in [`RemoteBatch::gathers`] of the split command that the request belongs to.
+    /// The index in [`RemoteBatch::gathers`] of the split command that the request belongs to. For a transaction's
+    /// unit, the index in [`RemoteBatch::transactions`].
     pub(crate) gather: Option<u16>,
     /// The position in [`RemoteBatch::local`] where its reply belongs.
     pub(crate) at: usize,
 }
 
 impl RemoteRequest {
+    /// Whether both requests are parts of one split command or transaction.
+    fn shares_reply_with(&self, other: &Self) -> bool {
+        self.gather.is_some()
+            && self.gather == other.gather
+            && self.request_options.is_unit == other.request_options.is_unit
+    }
+
     /// Whether two nodes have died while handling this request. The request may have crashed them, so it is not sent to
     /// a third.
     pub(crate) fn was_lost_at_two_dead_peers(&self, routing: &Routing) -> bool {
@@ -527,7 +552,7 @@ impl RemoteBatch {
                 State::Sent { .. } => ForwardFailure::Unreachable,
                 State::Waiting if item.may_have_run => ForwardFailure::OutcomeUnknown,
                 State::Waiting => timeout_failure(item),
-                State::Done { .. } | State::Failed(_) => continue,
+                State::Held | State::Done { .. } | State::Failed(_) => continue,
             };
             self.set_request_state(index, State::Failed(failure));
         }
@@ -655,14 +680,6 @@ pub fn write_failure(failure: ForwardFailure, is_resp3: bool, out: &mut Vec<u8>)
 impl RemoteBatch {
     /// Appends all replies to `out`, in the order of the requests.
     pub fn assemble_replies(&self, out: &mut Vec<u8>) {
-        if let (Some(units), Some(first)) = (self.cross_slot_transaction(), self.items.first()) {
-            let (before, behind) = self.local.split_at(first.at.min(self.local.len()));
-            out.extend_from_slice(before);
-            if !first.is_silent {
-                units.write_exec_reply(self, out);
-            }
-            return out.extend_from_slice(behind);
-        }
         let copied = self.write_leading_replies(self.items.len(), out);
         out.extend_from_slice(self.local.get(copied..).unwrap_or_default());
     }
@@ -673,7 +690,10 @@ impl RemoteBatch {
     pub(crate) fn drop_reads_until(&mut self, fits: impl Fn(usize) -> bool) {
         let mut bytes = self.replies.len();
         let bytes_max = (0..=bytes).rev().step_by(BUFFERED_REPLY_BYTES_MAX).find(|bytes| fits(*bytes)).unwrap_or(0);
-        for item in self.items.iter_mut().rev().filter(|item| !item.is_write) {
+        // A message was published, so it keeps its reply.
+        let is_message = |item: &RemoteRequest| item.target == Target::Here && item.gather.is_none();
+
+        for item in self.items.iter_mut().rev().filter(|item| !item.is_write && !is_message(item)) {
             if let State::Done { len, .. } = item.state
                 && bytes > bytes_max
             {
@@ -684,16 +704,12 @@ impl RemoteBatch {
 
     /// The number of leading requests whose replies can be sent while later requests are still open.
     pub(crate) fn ready_prefix_len(&self) -> usize {
-        let is_open = |item: &&RemoteRequest| matches!(item.state, State::Waiting | State::Sent { .. });
-        let open = self
-            .items
-            .iter()
-            .find(is_open)
-            .filter(|_| self.cross_slot_transaction().is_none() && self.unacked.is_empty());
-        let is_before = |item: &&RemoteRequest| {
-            open.is_some_and(|open| !is_open(item) && (item.gather.is_none() || item.gather != open.gather))
+        let is_open = |item: &RemoteRequest| !matches!(item.state, State::Done { .. } | State::Failed(_));
+        let Some(open) = self.items.iter().find(|item| is_open(item)).filter(|_| self.unacked.is_empty()) else {
+            return 0;
         };
-        self.items.iter().take_while(is_before).count()
+
+        self.items.iter().take_while(|item| !is_open(item) && !item.shares_reply_with(open)).count()
     }
 
     /// Moves the replies of the first `ready_prefix_len` requests to `out`, and removes these requests.
@@ -721,15 +737,22 @@ impl RemoteBatch {
         while let Some(item) = self.items[..len].get(index) {
             out.extend_from_slice(self.local.get(copied..item.at).unwrap_or_default());
             copied = item.at;
-            let gather = item.gather.and_then(|gather| self.gathers.get(usize::from(gather)));
-            match gather {
-                Some(gather) => {
+            match item.gather.map(usize::from) {
+                Some(transaction) if item.request_options.is_unit => {
+                    let transaction = &self.transactions[transaction];
+                    if !item.is_silent {
+                        transaction.write_exec_reply(self, index, out);
+                    }
+                    index += transaction.started_units;
+                }
+                Some(gather) if gather < self.gathers.len() => {
+                    let gather = &self.gathers[gather];
                     if !item.is_silent {
                         gather.write(self, index, out);
                     }
                     index += gather.parts.max(1);
                 }
-                None => {
+                _ => {
                     if !item.is_silent {
                         self.write_reply(item, out);
                     }
@@ -745,7 +768,7 @@ impl RemoteBatch {
         let mut end = 0;
         self.local.is_empty()
             && self.gathers.is_empty()
-            && self.cross_slot_transaction().is_none()
+            && self.transactions.is_empty()
             && self.items.iter().all(|item| match item.state {
                 State::Done { from, len } if from == end && !item.is_silent => {
                     end += len;
@@ -761,7 +784,9 @@ impl RemoteBatch {
             State::Done { from, len } => out.extend_from_slice(self.replies.get(from..from + len).unwrap_or_default()),
             State::Failed(failure) => write_failure(failure, item.request_options.is_resp3, out),
             // Not reached: replies are written only once every request is done or failed.
-            State::Waiting | State::Sent { .. } => write_failure(ForwardFailure::OutcomeUnknown, false, out),
+            State::Waiting | State::Held | State::Sent { .. } => {
+                write_failure(ForwardFailure::OutcomeUnknown, false, out)
+            }
         }
     }
 

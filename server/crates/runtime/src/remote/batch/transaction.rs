@@ -8,11 +8,14 @@
 //!    its id has left the queue;
 //! 5. units that publish. So a subscriber finds all that the message announces.
 //!
+//! A transaction with one stage shares its batch with other requests, as MSET does.
+//!
 //! Each unit is a remote request with a write id of its own, so a retry after a failover does not run it twice. The
 //! client gets the replies in the order of its commands. The commands of a unit that failed get the unit's error.
 
 use hashbrown::HashMap;
 use rondache_protocol::{
+    bus::forward::RequestOptions,
     command::{CommandSpec, Flags, Group, Merge, Spread},
     resp::{
         value::split_first_reply,
@@ -34,30 +37,29 @@ use crate::remote::merge::{SplitCommand, is_success_reply, may_have_run};
 const STAGE_SKIPPED_ERROR: &[u8] = b"-EXECABORT Not executed, because an earlier part of the transaction failed\r\n";
 
 /// The state of [`Kind::Transaction`].
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Transaction {
-    /// The transaction's commands, grouped by slot. Set only if it spans several slots.
-    pub(crate) units: Option<Box<CrossSlotTransaction>>,
+    /// The properties that the requests of all stages share.
+    pub(crate) new_request: NewRequest,
     /// The database that the connection uses from now on, if the transaction is executed.
     pub(crate) selects: Option<usize>,
 }
 
 impl RemoteBatch {
-    /// The transaction's commands grouped by slot, if the batch is a transaction over several slots.
-    pub(super) fn cross_slot_transaction(&self) -> Option<&CrossSlotTransaction> {
-        if let Kind::Transaction(transaction) = &self.kind { transaction.units.as_deref() } else { None }
+    /// Adds a cross-slot transaction, and the requests of its next stage. Returns `false` if no stage is left.
+    pub(crate) fn push_transaction(&mut self, mut transaction: CrossSlotTransaction, new_request: NewRequest) -> bool {
+        let has_started = transaction.start_stage(new_request, self);
+        self.transactions.push(transaction);
+        has_started
     }
 
-    /// Queues the next group of per-slot parts of a cross-slot transaction. Returns `false` if none is left, or if an
-    /// earlier part has failed.
+    /// Queues the next stage of a transaction that is alone in its batch. Returns `false` if none is left, or if an
+    /// earlier unit has failed.
     pub(crate) fn start_stage(&mut self) -> bool {
-        let mut kind = std::mem::take(&mut self.kind);
-        let has_started = match &mut kind {
-            Kind::Transaction(Transaction { units: Some(units), .. }) => units.start_stage(self),
-            _ => false,
-        };
-        self.kind = kind;
-        has_started
+        let Kind::Transaction(Transaction { new_request, .. }) = self.kind else { return false };
+
+        self.is_committed()
+            && self.transactions.pop().is_some_and(|transaction| self.push_transaction(transaction, new_request))
     }
 
     /// Whether all parts of a transaction were executed.
@@ -108,8 +110,8 @@ struct Command {
     is_write: bool,
 }
 
-/// A transaction over several slots, and its progress. Each slot's commands form a *unit*: one MULTI … EXEC request in
-/// a [`RemoteBatch`] that holds nothing else.
+/// A transaction over several slots, and its progress. Each slot's commands form a *unit*: one MULTI … EXEC request.
+/// These requests follow each other in a [`RemoteBatch`].
 ///
 /// Bound: the client's query buffer limit, which has limited the queued commands.
 #[derive(Debug)]
@@ -117,16 +119,19 @@ pub(crate) struct CrossSlotTransaction {
     /// One unit per slot, in the order in which the units run. When a unit starts, its encoded commands move into a
     /// remote request.
     units: Vec<SlotUnit>,
+    /// How many units have a request in the batch.
+    pub(super) started_units: usize,
     commands: Vec<Command>,
-    new_request: NewRequest,
+    /// The connection's state at EXEC.
+    request_options: RequestOptions,
 }
 
 impl CrossSlotTransaction {
-    /// An empty transaction, which begins in the database of `new_request`. `watched` is the watched slot.
-    pub(crate) fn new(new_request: NewRequest, watched: Option<u16>) -> Self {
-        let db = usize::from(new_request.request_options.db);
+    /// An empty transaction, which begins in the database of `request_options`. `watched` is the watched slot.
+    pub(crate) fn new(request_options: RequestOptions, watched: Option<u16>) -> Self {
+        let db = usize::from(request_options.db);
         let unit = |slot| SlotUnit { slot, stage: Stage::Watched, requests: Vec::new(), len: 0, db, is_write: false };
-        Self { units: watched.map(unit).into_iter().collect(), commands: Vec::new(), new_request }
+        Self { units: watched.map(unit).into_iter().collect(), started_units: 0, commands: Vec::new(), request_options }
     }
 
     /// Groups the queued commands into units by slot. `write` encodes a command for its owner.
@@ -137,7 +142,7 @@ impl CrossSlotTransaction {
         write: impl Fn(&CommandSpec, &Args<'_>, &mut Vec<u8>),
     ) {
         let mut by_slot: HashMap<u16, u32> = (0..).zip(&self.units).map(|(index, unit)| (unit.slot, index)).collect();
-        let begins_in = usize::from(self.new_request.request_options.db);
+        let begins_in = usize::from(self.request_options.db);
         let (mut db, mut has_fed) = (begins_in, false);
         for (spec, args) in queued {
             let selected = selected_db(spec, &args);
@@ -180,7 +185,7 @@ impl CrossSlotTransaction {
                     } else {
                         Vec::new()
                     };
-                    let is_resp3 = self.new_request.request_options.is_resp3;
+                    let is_resp3 = self.request_options.is_resp3;
                     gather = Some(SplitCommand { merge: split.merge, parts: parts.len(), places, is_resp3 });
                 }
                 (Slots::One(slot), _) => parts.push(add(slot, &|requests| write(spec, &args, requests))),
@@ -211,19 +216,23 @@ impl CrossSlotTransaction {
         self.units.iter().map(|unit| unit.slot).filter(|slot| *slot != NO_SLOT)
     }
 
-    /// Adds one MULTI … EXEC request to `remote` for each slot that runs next, if all earlier requests have succeeded.
-    /// Returns whether it added any.
-    pub(crate) fn start_stage(&mut self, remote: &mut RemoteBatch) -> bool {
-        let started = remote.items.len();
+    /// Whether all units can be sent at once, and none needs the client's session.
+    pub(crate) fn can_share_batch(&self) -> bool {
+        self.units.iter().all(|unit| unit.slot != NO_SLOT && unit.stage == self.units[0].stage)
+    }
+
+    /// Adds one MULTI … EXEC request to `remote` for each slot that runs next. Returns whether it added any.
+    fn start_stage(&mut self, new_request: NewRequest, remote: &mut RemoteBatch) -> bool {
+        let started = self.started_units;
         let Some(stage) = self.units.get(started).map(|unit| unit.stage) else { return false };
-        if !(0..started).all(|index| remote.reply(index).is_ok_and(is_exec_success)) {
-            return false;
-        }
+        let gather = remote.transactions.len() as u16;
+
         for unit in self.units.iter_mut().skip(started).take_while(|unit| unit.stage == stage) {
-            let mut new_request = NewRequest { slot: unit.slot, is_write: unit.is_write, ..self.new_request };
+            let mut new_request = NewRequest { slot: unit.slot, is_write: unit.is_write, ..new_request };
             new_request.target = if unit.slot == NO_SLOT { Target::Here } else { Target::Owner };
             new_request.request_options.is_watched = stage == Stage::Watched;
-            remote.push(new_request, None, |requests| {
+            self.started_units += 1;
+            remote.push(new_request, Some(gather), |requests| {
                 write_request([&b"MULTI"[..]].into_iter(), requests);
                 requests.append(&mut unit.requests);
                 write_request([&b"EXEC"[..]].into_iter(), requests);
@@ -232,11 +241,11 @@ impl CrossSlotTransaction {
         true
     }
 
-    /// Appends the reply of EXEC.
-    pub(crate) fn write_exec_reply(&self, remote: &RemoteBatch, out: &mut Vec<u8>) {
-        let version = if self.new_request.request_options.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
+    /// Appends the reply of EXEC. `first` is the index of the first unit's request.
+    pub(crate) fn write_exec_reply(&self, remote: &RemoteBatch, first: usize, out: &mut Vec<u8>) {
+        let version = if self.request_options.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         let mut reply = ReplyWriter::new(out, version);
-        let replies: Vec<_> = (0..remote.items.len()).map(|index| remote.reply(index)).collect();
+        let replies: Vec<_> = (first..first + self.started_units).map(|index| remote.reply(index)).collect();
         match replies.first() {
             // A watched key has changed.
             Some(Ok(null))
@@ -318,7 +327,7 @@ fn earliest_stage(spec: &CommandSpec) -> Stage {
 #[cfg(test)]
 mod tests {
     use rondache_commands::handlers::registry;
-    use rondache_protocol::{bus::forward::RequestOptions, command::lookup, slot::slot_of};
+    use rondache_protocol::{command::lookup, slot::slot_of};
     use rondache_request::args::OwnedArgs;
 
     use super::*;
@@ -338,14 +347,16 @@ mod tests {
             lacks_replicas: false,
             at: 0,
         };
-        let mut units = CrossSlotTransaction::new(new_request, watched.map(|key| slot_of(key.as_bytes())));
+        let mut units =
+            CrossSlotTransaction::new(new_request.request_options, watched.map(|key| slot_of(key.as_bytes())));
         let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
         let queued = lines.iter().map(|args| (spec(&args.as_args()), args.as_args()));
         units.group_commands_by_slot(Database::default(), queued, |_, args, requests| {
             write_request(args.from(0), requests)
         });
         let mut remote = RemoteBatch {
-            kind: Kind::Transaction(Transaction { units: Some(Box::new(units)), ..Transaction::default() }),
+            kind: Kind::Transaction(Transaction { new_request, selects: None }),
+            transactions: vec![units],
             ..RemoteBatch::default()
         };
         assert!(remote.start_stage());

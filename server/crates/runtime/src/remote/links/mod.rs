@@ -516,7 +516,9 @@ impl Links {
             let item = &mut remote.items[index];
             item.seen = (item.target == Target::Owner).then(|| routing.route(item.slot));
             match item.state {
-                State::Done { .. } | State::Failed(_) => continue,
+                State::Held | State::Done { .. } | State::Failed(_) => continue,
+                // One entry for each slot keeps the search in `decided` short.
+                State::Sent { .. } if self.decided.get(item.slot) == Some(RoutingDecision::Hold) => continue,
                 State::Sent { .. } => {
                     self.decided.set(item.slot, RoutingDecision::Hold);
                     continue;
@@ -565,6 +567,10 @@ impl Links {
                         None if following.contains(&slot) => {
                             self.decided.set(slot, RoutingDecision::Hold);
                             is_held_up = true;
+
+                            // Each further merged read of this slot could cost the batch another round trip.
+                            let behind = remote.items[index..].iter_mut().filter(|item| item.slot == slot);
+                            behind.for_each(|item| item.mergeable_as = None);
                         }
                         None => self.append_request_to_frame(key, &mut remote, index, peer, &mut frames, now),
                     }
@@ -1028,7 +1034,7 @@ impl Links {
                 Some(_) if remote.has_unsent_requests() => remote.wake(),
                 _ => {}
             }
-            if is_late || remote.has_new_route(routing) {
+            if is_late || remote.has_new_route(routing) || remote.has_ready_message() {
                 remote.wake();
             }
         }

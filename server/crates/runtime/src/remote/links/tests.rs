@@ -407,6 +407,16 @@ fn write_does_not_overtake_a_follower_whose_leader_is_rejected() {
 }
 
 #[test]
+fn merged_reads_between_writes_cost_only_one_more_round_trip() {
+    let mut links = Links::new(1);
+    let key = dispatch_reads_and_writes(&mut links, "rrwrrwrrw", RequestOptions::default());
+    assert_eq!(reply_to_all_queued(&mut links, Status::Done, b"+v\r\n"), "r;");
+
+    links.dispatch(key, &routing(), Instant::now(), &mut Vec::new());
+    assert_eq!(reply_to_all_queued(&mut links, Status::Done, b"+v\r\n"), "w;r;r;w;r;r;w;");
+}
+
+#[test]
 fn readers_whom_the_shield_knows_share_hits_only() {
     for (reply, is_shared) in [(&b"$1\r\nv\r\n"[..], true), (b"$-1\r\n", false)] {
         let mut links = Links::new(1);
