@@ -110,6 +110,9 @@ pub(super) struct UnstoredValue<V> {
     pub(super) dated: ValueWithExpiry<V>,
     pub(super) until: Instant,
     pub(super) failure: Failure,
+    /// The keys of its tags. The value is void if this process has invalidated one since `load_began_at`.
+    pub(super) tags: Vec<Bytes>,
+    pub(super) load_began_at: LogicalTime,
 }
 
 /// The state that the clones of a table share.
@@ -197,15 +200,17 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         (tags.len() <= TAGS_MAX).then(|| tags.iter().map(|tag| self.cache.key_of_tag(tag)).collect())
     }
 
-    /// The digest of each job's stamps. `None`: its value must be neither read from the store nor written to it.
-    async fn stamps_of(&self, jobs: &[LoadJob<K, V, E>]) -> Vec<Option<u64>> {
+    /// The digest of each job's stamps. After a failure its value must be neither read from the store nor written to it.
+    async fn stamps_of(&self, jobs: &[LoadJob<K, V, E>]) -> Vec<Result<u64, Failure>> {
         if self.settings.tags.is_none() {
-            return vec![Some(0); jobs.len()];
+            return vec![Ok(0); jobs.len()];
         }
         let of_jobs = Vec::from_iter(jobs.iter().map(|job| self.tags_of(&job.key)));
         let all = of_jobs.iter().flatten().flatten().cloned().collect();
         let stamps = tags::read_or_make(&self.cache.store, all, self.settings.life_ms()).await;
-        of_jobs.into_iter().map(|of_job| tags::digest(of_job?.iter().map(|tag| stamps.get(tag)))).collect()
+
+        let stamp_of = |tag: &Bytes| stamps[tag].as_ref().map_err(|failure| *failure);
+        of_jobs.into_iter().map(|of_job| tags::digest(of_job.ok_or(Failure::Refused)?.iter().map(stamp_of))).collect()
     }
 
     /// Decodes the newest value in a stored key that has this table's codec and version.
@@ -277,13 +282,16 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
     async fn fetch_value_or_lease(
         &self,
         job: &mut LoadJob<K, V, E>,
-        stamps: Option<u64>,
+        stamps: Result<u64, Failure>,
         asked_at: LogicalTime,
     ) -> NextJobStep {
         if job.flight.is_claimed.swap(true, SeqCst) {
             return if job.flight.progress.borrow().is_over { NextJobStep::Done } else { NextJobStep::Wait };
         }
-        let Some(stamps) = stamps else { return NextJobStep::Load(Err(Failure::Refused)) };
+        let stamps = match stamps {
+            Ok(stamps) => stamps,
+            Err(failure) => return NextJobStep::Load(Err(failure)),
+        };
         let (store, name) = (&self.cache.store, job.flight.name.clone());
         // If tags change faster than loads end, no process can use another's value, and they would load in turn.
         let is_in_vain = job.seen_stamps.len() > STAMP_CHANGES_MAX;
@@ -364,7 +372,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             }
         };
         join_in_chunks(leased.into_iter().zip(results), |((job, lease), result)| {
-            self.finish_load(job.flight, lease, result, began_at)
+            self.finish_load(job, lease, result, began_at)
         })
         .await;
     }
@@ -403,7 +411,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
     /// Stores the loaded value, or else releases the lease. Then wakes the callers that wait for the load.
     async fn finish_load(
         &self,
-        flight: Arc<Flight<V, E>>,
+        LoadJob { key, flight, .. }: LoadJob<K, V, E>,
         lease: Lease,
         result: Result<Loaded<V>, TableError<E>>,
         began_at: LogicalTime,
@@ -422,12 +430,17 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             match self.store_with_lease(&flight, &lease, envelope).await {
                 Ok(()) => is_spent = true,
                 Err(failure) => {
+                    is_spent = failure == Failure::Unreachable;
                     is_unstorable = failure == Failure::Refused;
                     self.metrics.counters.unstored.increment();
-                    let unstored = UnstoredValue { dated, until: Instant::now() + UNSTORED_VALUE_TTL, failure };
-                    self.unstored.insert_if(name, unstored, bytes.try_into().unwrap_or(u32::MAX), |_| {
-                        flight.is_joinable() && self.settings.tags.is_none()
-                    });
+
+                    let tags = if self.settings.tags.is_some() { self.tags_of(&key) } else { Some(Vec::new()) };
+                    if let Some(tags) = tags {
+                        let until = Instant::now() + UNSTORED_VALUE_TTL;
+                        let unstored = UnstoredValue { dated, until, failure, tags, load_began_at: began_at };
+                        let weight = bytes.try_into().unwrap_or(u32::MAX);
+                        self.unstored.insert_if(name, unstored, weight, |_| flight.is_joinable());
+                    }
                 }
             }
         }

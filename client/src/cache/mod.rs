@@ -97,7 +97,9 @@ impl Cache {
     /// # Errors
     /// As [`Table::invalidate`].
     pub async fn invalidate_tags(&self, tags: impl IntoIterator<Item: fmt::Display>) -> Result<(), ClientError> {
-        let names = tags.into_iter().map(|tag| self.0.key_of_tag(tag)).collect();
+        let names = Vec::from_iter(tags.into_iter().map(|tag| self.0.key_of_tag(tag)));
+        self.0.tag_invalidations.record(&names);
+
         Arc::clone(&self.0).invalidate(names, crate::runtime::clamp_duration(Duration::MAX)).await
     }
 

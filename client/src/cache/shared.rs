@@ -17,6 +17,7 @@ use tokio::{
 use super::{
     limit::LoadLimit,
     store::{Listeners, Store},
+    tags::TagInvalidations,
 };
 use crate::{ClientError, join::join_in_chunks, metrics::cache::TableMetrics};
 
@@ -32,6 +33,7 @@ pub(super) struct CacheState {
     pub(super) prefix: String,
     pub(super) limit: LoadLimit,
     pub(super) tables: Arc<Listeners>,
+    pub(super) tag_invalidations: TagInvalidations,
     pub(super) metrics: Mutex<BTreeMap<String, Arc<TableMetrics>>>,
     retried_keys: Semaphore,
     /// A retry takes a place for each key, and keeps it for an interval if it fails.
@@ -52,6 +54,7 @@ impl CacheState {
             prefix,
             limit,
             tables: Arc::default(),
+            tag_invalidations: TagInvalidations::new(),
             metrics: Mutex::default(),
             retried_keys,
             retry_places: Semaphore::new(FAILURES_PER_INTERVAL_MAX),

@@ -231,13 +231,18 @@ where
         let (read, stamps) = match self.core.tags_of(&wanted.key) {
             // Boxed to keep the future of a read without tags small.
             Some(tags) => Box::pin(async move { tokio::join!(read, tags::read(&cache.store, &tags)) }).await,
-            None => (read.await, Some(0)),
+            None => (read.await, Ok(Some(0))),
         };
-        let (now_ms, has_failed) = (cache.store.now_ms(), read.is_err());
-        let (stored, tracked) = read.inspect_err(|_| metrics.counters.read_failures.increment()).unwrap_or_default();
+        let has_failed = read.is_err() || stamps.is_err();
+        if has_failed {
+            metrics.counters.read_failures.increment();
+        }
+
+        let now_ms = cache.store.now_ms();
+        let (stored, tracked) = read.unwrap_or_default();
         wanted.due = stored;
         match wanted.due.as_ref().map(|stored| self.core.decode_stored(stored)) {
-            Some(Some((_, envelope))) if Some(envelope.stamps) != stamps => wanted.expired = None,
+            Some(Some((_, envelope))) if stamps != Ok(Some(envelope.stamps)) => wanted.expired = None,
             Some(Some((dated, envelope))) if !dated.life.should_refresh(envelope.load_ms, now_ms) => {
                 if let Some((local, tracked)) = local.as_ref().zip(tracked) {
                     // Keep the local copy for half of the remaining TTL. So the store is read more often near expiry,
@@ -258,6 +263,7 @@ where
             && (has_failed || kept.failure == Failure::Refused)
             && Instant::now() < kept.until
             && now_ms < kept.dated.life.fresh_until_ms
+            && !cache.tag_invalidations.has_any_since(&kept.tags, kept.load_began_at)
         {
             (wanted.found, wanted.due) = (Some(kept.dated.clone()), None);
         }

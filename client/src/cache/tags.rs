@@ -11,9 +11,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::store::{Fetched, Release, Store, Token};
+use super::{
+    flight::LogicalTime,
+    store::{Failure, Fetched, Release, Store, Token},
+};
 use crate::join::{join_all, join_in_chunks};
 
 /// The most tags of a value. Each costs every hit one more read.
@@ -25,43 +29,80 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// The lease of the first attempt. It is long, so that this attempt takes no lease of another client over.
 const FIRST_LEASE: Duration = Duration::from_secs(60);
 
-/// Combines stamps, in any order. `None`: one is missing. Never 0, which stands for a table without tags.
-pub(super) fn digest<'a>(mut stamps: impl Iterator<Item = Option<&'a Bytes>>) -> Option<u64> {
-    stamps.try_fold(1, |sum: u64, stamp| Some(sum.wrapping_add(xxh3_64(stamp?) << 1)))
+/// Tags share this many times of invalidation, by their hash. A collision costs one load.
+const INVALIDATION_TIMES: usize = 4096;
+
+/// When this process last invalidated each tag. This replaces the stamps for values that could not be stored.
+pub(super) struct TagInvalidations(Mutex<Vec<LogicalTime>>);
+
+impl TagInvalidations {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(vec![LogicalTime::now(); INVALIDATION_TIMES]))
+    }
+
+    pub(super) fn record(&self, tags: &[Bytes]) {
+        let mut times = self.0.lock();
+        tags.iter().for_each(|tag| times[Self::index_of(tag)] = LogicalTime::now());
+    }
+
+    pub(super) fn has_any_since(&self, tags: &[Bytes], since: LogicalTime) -> bool {
+        tags.iter().any(|tag| self.0.lock()[Self::index_of(tag)] > since)
+    }
+
+    fn index_of(tag: &[u8]) -> usize {
+        xxh3_64(tag) as usize % INVALIDATION_TIMES
+    }
 }
 
-/// Returns the digest of the present stamps.
-pub(super) async fn read(store: &Store, tags: &[Bytes]) -> Option<u64> {
-    let stamps = join_all(tags.iter().map(|tag| store.get(tag, None))).await;
-    digest(stamps.iter().map(|read| read.as_ref().ok()?.0.as_ref()))
+/// Combines stamps, in any order. Never returns 0, which stands for a table without tags.
+pub(super) fn digest<'a, E>(mut stamps: impl Iterator<Item = Result<&'a Bytes, E>>) -> Result<u64, E> {
+    stamps.try_fold(1, |sum: u64, stamp| Ok(sum.wrapping_add(xxh3_64(stamp?) << 1)))
 }
 
-/// Returns the stamps for loads of values that last for `life_ms`. Leaves out those that the store has not confirmed.
-pub(super) async fn read_or_make(store: &Store, mut tags: Vec<Bytes>, life_ms: u64) -> HashMap<Bytes, Bytes> {
+/// Returns the digest of the present stamps, or `None` if one is missing.
+pub(super) async fn read(store: &Store, tags: &[Bytes]) -> Result<Option<u64>, Failure> {
+    let reads = join_all(tags.iter().map(|tag| store.get(tag, None))).await;
+    if let Some(failure) = reads.iter().find_map(|read| read.as_ref().err()) {
+        return Err(*failure);
+    }
+
+    Ok(digest(reads.iter().flatten().map(|(stamp, _)| stamp.as_ref().ok_or(()))).ok())
+}
+
+/// Returns the stamps for loads of values that last for `life_ms`.
+pub(super) async fn read_or_make(
+    store: &Store,
+    mut tags: Vec<Bytes>,
+    life_ms: u64,
+) -> HashMap<Bytes, Result<Bytes, Failure>> {
     tags.sort_unstable();
     tags.dedup();
     let stamps = join_in_chunks(tags.iter(), |tag| read_or_make_one(store, tag, life_ms)).await;
-    tags.into_iter().zip(stamps).filter_map(|(tag, stamp)| Some((tag, stamp?))).collect()
+    tags.into_iter().zip(stamps).collect()
 }
 
 /// Makes a stamp with a token, so that a write which arrives late cannot bring a deleted stamp back.
-async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Option<Bytes> {
+async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Result<Bytes, Failure> {
     for attempt in 0..ATTEMPTS_MAX {
         // Making a stamp takes no time, so take another client's lease over instead of waiting for it.
         let lease = if attempt == 0 { FIRST_LEASE } else { Duration::ZERO };
-        match store.fetch(tag, false, lease).await.ok()? {
+        match store.fetch(tag, false, lease).await? {
             // Another client has just made the stamp.
             Fetched { value: Some(stamp), token: Some(token), .. } if attempt > 0 => {
                 store.release(tag, &token, Release::Unused).await;
-                return Some(stamp);
+                return Ok(stamp);
             }
             // A token beside a stamp says that the stamp was made within the `LAG` after a change.
             Fetched { token: Some(token), .. } => {
                 let token = if token == Token::Unchecked { Token::IfMissing } else { token };
                 // The system seeds `RandomState`, so processes that start alike still make different stamps.
                 let stamp = Bytes::from(format!("{:016x}", RandomState::new().hash_one(tag)));
-                if store.fill(tag, &token, stamp.clone(), 2 * life_ms).await.ok()? {
-                    return Some(stamp);
+                let is_stored = store.fill(tag, &token, stamp.clone(), 2 * life_ms).await;
+                if is_stored == Err(Failure::Refused) {
+                    store.release(tag, &token, Release::Unused).await;
+                }
+                if is_stored? {
+                    return Ok(stamp);
                 }
             }
             Fetched { value: Some(stamp), ttl_ms, .. } => {
@@ -69,11 +110,11 @@ async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Option<By
                 if ttl_ms < Some(life_ms) {
                     store.extend(tag, 2 * life_ms).await;
                 }
-                return Some(stamp);
+                return Ok(stamp);
             }
             _ if attempt > 0 => tokio::time::sleep(PAUSE_MAX.mul_f64(fastrand::f64())).await,
             _ => {}
         }
     }
-    None
+    Err(Failure::Refused)
 }

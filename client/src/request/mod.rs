@@ -40,6 +40,8 @@ pub(crate) enum Purpose {
     /// A command of a `cache::Table`. It never goes to a replica. It is always safe to resend: running it twice causes
     /// a cache miss at worst.
     Table,
+    /// A `cache::Table`'s FETCH. It is never resent, because only the first reply would have the lease's token.
+    Lease,
     /// A `cache::Table`'s invalidation. It uses a separate connection, because its reply waits for a replica and would
     /// delay reads. It is always safe to resend.
     Invalidation,
@@ -225,8 +227,10 @@ impl Cmd {
         let Some(spec) = self.spec() else {
             return ResendRule::Never;
         };
-        if self.purpose != Purpose::Application {
-            return ResendRule::Always;
+        match self.purpose {
+            Purpose::Application => {}
+            Purpose::Table | Purpose::Invalidation => return ResendRule::Always,
+            Purpose::Lease => return ResendRule::Never,
         }
         if !spec.flags.intersects(Flags::WRITE | Flags::ADMIN) {
             return if spec.flags.contains(Flags::IDEMPOTENT) { ResendRule::Always } else { ResendRule::Never };

@@ -26,7 +26,6 @@ fn impatient_cache(client: ClientBuilder) -> Cache {
 }
 
 #[tokio::test]
-#[ignore = "fails until the client is fixed"]
 async fn lease_is_ended_after_a_pause_during_its_load() {
     for result in [Ok(1), Err("the query fails")] {
         let (_node, proxy, bystander) = start_node_with_long_leases().await;
@@ -54,7 +53,6 @@ async fn lease_is_ended_after_a_pause_during_its_load() {
 }
 
 #[tokio::test]
-#[ignore = "fails until the client is fixed"]
 async fn lease_is_ended_if_its_token_comes_too_late() {
     let (_node, proxy, bystander) = start_node_with_long_leases().await;
     let rows = with_counting_loader(impatient_cache(proxy.builder()).table("row", TTL));
@@ -66,7 +64,6 @@ async fn lease_is_ended_if_its_token_comes_too_late() {
 }
 
 #[tokio::test]
-#[ignore = "fails until the client is fixed"]
 async fn lease_is_ended_if_its_token_is_lost_and_the_node_sees_no_disconnect() {
     let (_node, proxy, bystander) = start_node_with_long_leases().await;
     let cache = impatient_cache(proxy.builder().silence_max(Duration::from_millis(500)));
@@ -79,7 +76,6 @@ async fn lease_is_ended_if_its_token_is_lost_and_the_node_sees_no_disconnect() {
 }
 
 #[tokio::test]
-#[ignore = "fails until the client is fixed"]
 async fn origin_gets_one_load_a_second_for_a_tagged_key_that_cannot_be_stored() {
     // With the last fault only the tags are out of reach.
     for fault in ["a dead node", "ACL SETUSER app -fill", "ACL SETUSER app resetkeys ~page:*"] {
@@ -122,7 +118,6 @@ fn assert_caused_by_query(error: &(dyn Error + 'static)) {
 }
 
 #[tokio::test]
-#[ignore = "fails until the client is fixed"]
 async fn error_of_a_loader_keeps_its_causes() {
     let cache = Cache::in_memory();
     let typed: Table<u64, u64, _> = cache.table("typed", TTL).loader(|_| async { Err(query_error()) });
@@ -144,7 +139,6 @@ async fn error_of_a_loader_keeps_its_causes() {
 }
 
 #[tokio::test]
-#[ignore = "fails until the client is fixed"]
 async fn error_of_a_connection_keeps_its_causes() {
     let node = TestNode::start();
     let builder = node.client_builder().credentials(|| async { Err(query_error()) });

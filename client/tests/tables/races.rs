@@ -223,7 +223,6 @@ async fn load_cold_keys(cache: &Cache, world: &Arc<SharedTestState>, until: Inst
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "fails until the client is fixed"]
 async fn no_call_after_an_invalidation_gets_the_older_value() {
     let variable = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = variable("TEST_SEED").unwrap_or_else(|| fastrand::u32(..).into());

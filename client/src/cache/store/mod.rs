@@ -4,6 +4,7 @@
 //! written or deleted, so a value that was loaded before a change is never stored after it.
 
 mod in_memory;
+mod leases;
 mod remote;
 mod reply;
 mod tracking;
@@ -59,6 +60,7 @@ impl Store {
     }
 
     /// Stores a value. Returns `false` if the lease is no longer valid, for example because the key has changed.
+    /// After [`Failure::Unreachable`] the store ends the lease itself. After a refusal the caller has to release it.
     pub(super) async fn fill(&self, name: &Bytes, token: &Token, value: Bytes, ttl_ms: u64) -> Result<bool, Failure> {
         match self {
             Self::Remote(remote) => remote.fill(name, token, &value, ttl_ms).await,

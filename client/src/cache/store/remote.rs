@@ -1,6 +1,6 @@
 //! The nodes as a store, with a circuit breaker for each owner.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    leases::{AbandonedLeases, key_command, release_command, send_fetch},
     reply::{Failure, Fetched, Release, Token},
     tracking::{Listeners, Tracker, TrackingGuarantee},
 };
@@ -29,6 +30,7 @@ pub(crate) struct RemoteStore {
     client: Client,
     /// The client as it was given, for invalidations and probes.
     with_deadline: Client,
+    abandoned: AbandonedLeases,
     timeout: Duration,
     breakers: RwLock<Vec<OpenBreaker>>,
     tracker: Tracker,
@@ -36,10 +38,8 @@ pub(crate) struct RemoteStore {
     warnings: WarningLimit,
 }
 
-fn key_command(name: &str, key: &[u8], purpose: Purpose) -> Cmd {
-    let mut cmd = Cmd::new(name).arg(key);
-    cmd.purpose = purpose;
-    cmd
+fn is_unknown_command(error: &ClientError) -> bool {
+    matches!(error, ClientError::Server(error) if error.text().contains("unknown command"))
 }
 
 impl RemoteStore {
@@ -47,6 +47,7 @@ impl RemoteStore {
         Self {
             timeout: timeout.min(client.deadline),
             client: client.with_deadline(Duration::MAX),
+            abandoned: AbandonedLeases::new(client.with_deadline(Duration::MAX)),
             with_deadline: client,
             breakers: RwLock::default(),
             tracker: Tracker::default(),
@@ -77,44 +78,49 @@ impl RemoteStore {
     pub(super) async fn fetch(&self, name: &Bytes, renews: bool, lease: Duration) -> Result<Fetched, Failure> {
         let spelling = if name.starts_with(self.tag_prefix.as_bytes()) { QUIET_FETCH } else { "FETCH" };
         let fetch = key_command(spelling, name, Purpose::Table).arg("WAIT").arg(0).flag("RENEW", renews);
-        self.run_with_breaker(name, async {
-            match self.client.query::<(_, Option<Bytes>, i64)>(fetch.arg("LEASE").arg(lease.as_millis() as u64)).await {
-                Ok((value, token, ms)) => {
-                    Ok(Fetched { value, ttl_ms: ms.try_into().ok(), token: token.map(Token::Lease) })
-                }
-                Err(ClientError::Server(error)) if error.text().contains("unknown command") => {
-                    let value: Option<Bytes> = self.client.query(key_command("GET", name, Purpose::Table)).await?;
-                    Ok(Fetched { token: (renews || value.is_none()).then_some(Token::Unchecked), value, ttl_ms: None })
-                }
-                Err(error) => Err(error),
+        self.check_breaker(name)?;
+
+        let mut request = Box::pin(send_fetch(self.client.clone(), fetch.clone(), lease));
+        let reply = timeout_while_running(self.timeout, &mut request).await;
+        match &reply {
+            None => self.abandoned.end_after_fetch(name.clone(), fetch, request),
+            Some(Err(error)) if error.may_have_executed() => {
+                self.abandoned.end_after_fetch(name.clone(), fetch, ready(Err(error.clone())));
             }
-        })
-        .await
+            Some(Err(error)) if is_unknown_command(error) => {
+                let (value, _) = self.get(name, None).await?;
+                let token = (renews || value.is_none()).then_some(Token::Unchecked);
+                return Ok(Fetched { value, ttl_ms: None, token });
+            }
+            Some(_) => {}
+        }
+
+        let (value, token, ms) = self.check_reply(name, reply)?;
+        Ok(Fetched { value, ttl_ms: ms.try_into().ok(), token: token.map(Token::Lease) })
     }
 
     pub(super) async fn fill(&self, name: &Bytes, token: &Token, value: &[u8], ttl_ms: u64) -> Result<bool, Failure> {
-        let fill = match token {
+        let start = match token {
             Token::Lease(token) => key_command("FILL", name, Purpose::Table).arg(token),
             // Without a lease, nothing stops a delayed SET from bringing an old value back. So use
             // `Purpose::Application`, whose retry rules are stricter.
             Token::Unchecked | Token::IfMissing => key_command("SET", name, Purpose::Application),
         };
-        self.run_with_breaker(
-            name,
-            self.client.query(fill.arg(value).arg("PX").arg(ttl_ms).flag("NX", *token == Token::IfMissing)),
-        )
-        .await
+        let fill = || start.clone().arg(value).arg("PX").arg(ttl_ms).flag("NX", *token == Token::IfMissing);
+
+        let result = self.run_with_breaker(name, self.client.query(fill())).await;
+        if let (Err(Failure::Unreachable), Token::Lease(token)) = (&result, token) {
+            self.abandoned.end(Some(fill()), release_command(name, token, Release::Unused));
+        }
+        result
     }
 
     pub(super) async fn release(&self, name: &Bytes, token: &Token, why: Release) {
-        if let Token::Lease(token) = token {
-            let options: &[&str] = match why {
-                Release::Unused => &[],
-                Release::Failed => &["FAILED"],
-                Release::Unstorable => &["ABSENT", "1"],
-            };
-            let release = key_command("RELEASE", name, Purpose::Table).arg(token).args(options);
-            let _ = self.run_with_breaker(name, self.client.cmd(release)).await;
+        let Token::Lease(token) = token else { return };
+
+        let release = release_command(name, token, why);
+        if let Err(Failure::Unreachable) = self.run_with_breaker(name, self.client.cmd(release.clone())).await {
+            self.abandoned.end(None, release);
         }
     }
 
@@ -149,10 +155,19 @@ impl RemoteStore {
         name: &Bytes,
         request: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, Failure> {
-        if self.is_breaker_open(&self.breakers.read(), name) {
-            return Err(Failure::Unreachable);
-        }
-        match timeout_while_running(self.timeout, request).await {
+        self.check_breaker(name)?;
+        self.check_reply(name, timeout_while_running(self.timeout, request).await)
+    }
+
+    #[inline]
+    fn check_breaker(&self, name: &[u8]) -> Result<(), Failure> {
+        if self.is_breaker_open(&self.breakers.read(), name) { Err(Failure::Unreachable) } else { Ok(()) }
+    }
+
+    /// Classifies the end of a request. `None` is a timeout, which opens the breaker.
+    #[inline]
+    fn check_reply<T>(&self, name: &Bytes, reply: Option<Result<T, ClientError>>) -> Result<T, Failure> {
+        match reply {
             Some(Ok(reply)) => return Ok(reply),
             None => self.open_breaker(name),
             Some(Err(ClientError::Server(error))) if !error.is_node_fault() => {
