@@ -80,11 +80,11 @@ impl ClientBuilder {
     pub fn credentials<F, E>(mut self, credentials: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Result<(String, String), E>> + Send + 'static,
-        E: std::fmt::Display,
+        E: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
         self.config.link.credentials = Some(Arc::new(move || {
             let credentials = credentials();
-            Box::pin(async { credentials.await.map_err(|error| LinkError::Credentials(error.to_string().into())) })
+            Box::pin(async { credentials.await.map_err(|error| LinkError::of_credentials(error.into())) })
         }));
         self
     }

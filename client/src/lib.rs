@@ -111,7 +111,12 @@ pub use bytes::Bytes;
 pub use client::Client;
 pub use config::WhenBusy;
 pub use convert::{ConvertError, FromValue};
-pub use error::{BusyLimit, ClientError, ConfigError, LinkError, RequestError, ServerError, ServerErrorKind};
+pub use error::{
+    BusyLimit, ClientError, ConfigError, LinkError, RequestError, ServerError, ServerErrorKind, SharedError,
+};
+/// The trait that [`Scan`] and [`Subscription`] implement.
+#[doc(no_inline)]
+pub use futures_core::Stream;
 pub use local::LocalExecutor;
 pub use options::{
     Aggregate, BitFieldOp, BitInt, Condition, ExpireIf, Expiry, GeoSearch, GeoShape, GeoUnit, Overflow, ScoreUpdate,
@@ -119,6 +124,9 @@ pub use options::{
 };
 pub use pipeline::Commands;
 pub use policy::{HedgeConfig, ReadPolicy};
+/// The metrics library, in the version whose registry takes a [`metrics::PrometheusCollector`].
+#[cfg(feature = "prometheus")]
+pub use prometheus_client;
 pub use pubsub::{Message, Subscription, SubscriptionEvent};
 pub use request::{Cmd, ToArg, ToArgs, TypedCmd};
 pub use rondache_protocol::resp::value::Value;

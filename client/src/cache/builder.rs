@@ -1,9 +1,10 @@
 //! The builder of a `Table`: a typed cache that loads missing values from the origin.
 
-use std::{collections::HashMap, fmt::Debug, hash::Hash, marker::PhantomData, sync::Arc, time::Duration};
+use std::{collections::HashMap, hash::Hash, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
     codec::{Codec, MessagePack, OptionCodec},
+    error::LoaderError,
     key::TableKey,
     load::{Settings, TableState},
     shared::CacheState,
@@ -111,15 +112,16 @@ impl<K, V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<K, V, C> {
     /// Completes the table with a function that loads one value. The function runs in its own task.
     ///
     /// Use `Option` as the value if a key may not exist.
-    pub fn loader<E, F, const N: usize>(self, load: impl Fn(K) -> F + Send + Sync + 'static) -> Table<K, V, E>
+    pub fn loader<E, F, Kind, const N: usize>(self, load: impl Fn(K) -> F + Send + Sync + 'static) -> Table<K, V, E>
     where
         K: TableKey<N> + Clone + Send + Sync + 'static,
-        E: Debug + Send + Sync + 'static,
+        E: LoaderError<Kind>,
         F: Loading<V, E>,
     {
         Table::new(TableState::new::<C>(
             self.cache,
             self.settings,
+            E::as_error,
             Box::new(move |mut keys: Vec<K>| {
                 let value = load(keys.remove(0));
                 Box::pin(async { Ok(vec![value.await?]) })
@@ -128,7 +130,7 @@ impl<K, V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<K, V, C> {
     }
 
     /// Like [`loader`](Self::loader), but each call also gets a clone of `state`, such as a pool of connections.
-    pub fn loader_with<S, E, F, const N: usize>(
+    pub fn loader_with<S, E, F, Kind, const N: usize>(
         self,
         state: S,
         load: impl Fn(S, K) -> F + Send + Sync + 'static,
@@ -136,7 +138,7 @@ impl<K, V: Clone + Send + Sync + 'static, C: Codec<V>> TableBuilder<K, V, C> {
     where
         S: Clone + Send + Sync + 'static,
         K: TableKey<N> + Clone + Send + Sync + 'static,
-        E: Debug + Send + Sync + 'static,
+        E: LoaderError<Kind>,
         F: Loading<V, E>,
     {
         self.loader(move |key| load(state.clone(), key))
@@ -147,13 +149,13 @@ impl<K, T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<K, Option<T>
     /// Completes the table with a function that loads many values at once. The function returns keys with their values,
     /// in any order. A key that it leaves out has the value `None`. Each call of the function counts as one load
     /// towards the cache's `loads_max`.
-    pub fn batch_loader<E, F, Rows, const N: usize>(
+    pub fn batch_loader<E, F, Rows, Kind, const N: usize>(
         mut self,
         load: impl Fn(Vec<K>) -> F + Send + Sync + 'static,
     ) -> Table<K, Option<T>, E>
     where
         K: TableKey<N> + Hash + Eq + Clone + Send + Sync + 'static,
-        E: Debug + Send + Sync + 'static,
+        E: LoaderError<Kind>,
         F: Loading<Rows, E>,
         Rows: IntoIterator<Item = (K, T)>,
     {
@@ -161,6 +163,7 @@ impl<K, T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<K, Option<T>
         Table::new(TableState::new::<OptionCodec<C>>(
             self.cache,
             self.settings,
+            E::as_error,
             Box::new(move |keys: Vec<K>| {
                 let rows = load(keys.clone());
                 Box::pin(async move {
@@ -172,7 +175,7 @@ impl<K, T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<K, Option<T>
     }
 
     /// Like [`batch_loader`](Self::batch_loader), but each call also gets a clone of `state`.
-    pub fn batch_loader_with<S, E, F, Rows, const N: usize>(
+    pub fn batch_loader_with<S, E, F, Rows, Kind, const N: usize>(
         self,
         state: S,
         load: impl Fn(S, Vec<K>) -> F + Send + Sync + 'static,
@@ -180,7 +183,7 @@ impl<K, T: Clone + Send + Sync + 'static, C: Codec<T>> TableBuilder<K, Option<T>
     where
         S: Clone + Send + Sync + 'static,
         K: TableKey<N> + Hash + Eq + Clone + Send + Sync + 'static,
-        E: Debug + Send + Sync + 'static,
+        E: LoaderError<Kind>,
         F: Loading<Rows, E>,
         Rows: IntoIterator<Item = (K, T)>,
     {

@@ -37,7 +37,12 @@ use super::{
     store::{Failure, Fetched, InvalidationListener, Release, Token, TrackingGuarantee},
     tags::{self, TAGS_MAX},
 };
-use crate::{join::join_in_chunks, metrics::cache::TableMetrics, runtime::clamp_duration};
+use crate::{
+    error::shared::{AsError, SharedError},
+    join::join_in_chunks,
+    metrics::cache::TableMetrics,
+    runtime::clamp_duration,
+};
 
 /// The largest share by which a TTL is shortened, so that values which were loaded together do not expire together.
 const TTL_JITTER_MAX: f64 = 0.1;
@@ -128,6 +133,7 @@ pub(super) struct TableState<K, V, E> {
     /// When the last load of a key failed.
     pub(super) failed_at: LocalMemory<Instant>,
     loader: Loader<K, V, E>,
+    as_error: AsError<E>,
     codec: u8,
     encode: fn(&V) -> Result<Vec<u8>, CodecError>,
     decode: fn(&[u8]) -> Result<V, CodecError>,
@@ -165,6 +171,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
     pub(super) fn new<C: Codec<V>>(
         cache: Arc<CacheState>,
         settings: Settings<K, V>,
+        as_error: AsError<E>,
         loader: Loader<K, V, E>,
     ) -> Arc<Self> {
         let metrics = Arc::clone(cache.metrics.lock().entry(settings.name.clone()).or_default());
@@ -186,6 +193,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             settings,
             metrics,
             loader,
+            as_error,
         });
         core.cache.tables.add(Arc::<Self>::downgrade(&core));
         core
@@ -349,7 +357,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         // Spawn a task, so that a panic in the loader or the codec becomes an error.
         let task = tokio::spawn(Arc::clone(&self).call_loader(keys, permit).in_current_span());
         let loaded = match timeout(self.settings.load_timeout, AbortOnDropHandle::new(task)).await {
-            Ok(Ok(loaded)) => loaded.map_err(|error| TableError::Load(Arc::new(error))),
+            Ok(Ok(loaded)) => loaded.map_err(|error| TableError::Load(SharedError::new(error, self.as_error))),
             Ok(Err(ended)) if ended.is_panic() => Err(TableError::Panicked),
             Ok(Err(_)) => return,
             Err(_) => Err(TableError::TimedOut(self.settings.load_timeout)),

@@ -49,7 +49,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 pub use builder::{Loading, TableBuilder};
 pub use codec::{Codec, CodecError, Json, MessagePack, Raw};
-pub use error::{BoxError, TableError};
+pub use error::{BoxError, LoaderError, TableError};
 pub use key::{TableKey, ToKey};
 pub use table::Table;
 

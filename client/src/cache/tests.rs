@@ -12,7 +12,8 @@ use super::*;
 const TTL: Duration = Duration::from_secs(100);
 const LOAD_TIME: Duration = Duration::from_millis(300);
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("the origin is down")]
 struct OriginDown;
 
 /// Every key has the origin's version as its value.

@@ -36,7 +36,7 @@ pub(crate) use self::{
 };
 use crate::{
     config::{LinkConfig, seed::HostPort},
-    error::{ClientError, LinkError},
+    error::{ClientError, LinkError, SharedError},
     runtime::TaskSpawner,
 };
 
@@ -239,6 +239,8 @@ pub(crate) fn refusal_error(node: &Arc<str>, refusal: Refusal) -> ClientError {
         Refusal::Down(why @ (LinkError::Refused(_) | LinkError::Certificate(_) | LinkError::Tls(_))) => {
             ClientError::NotSent { node, reason: why }
         }
-        Refusal::Down(why) => ClientError::NotSent { node, reason: LinkError::BackingOff(why.to_string().into()) },
+        Refusal::Down(why) => {
+            ClientError::NotSent { node, reason: LinkError::BackingOff(SharedError::new(why, |why| Some(why))) }
+        }
     }
 }

@@ -1,12 +1,14 @@
 //! The client's errors. They say whether the command may have been executed, and whether a retry can help.
 
 mod server;
+pub(crate) mod shared;
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
 use rondache_protocol::resp::decoder::DecodeError;
 
 pub use server::{ServerError, ServerErrorKind};
+pub use shared::SharedError;
 
 use crate::convert::ConvertError;
 
@@ -40,6 +42,7 @@ pub enum ClientError {
         /// The node's address.
         node: Arc<str>,
         /// Why it was not sent.
+        #[source]
         reason: LinkError,
     },
     /// The connection was lost while or after the command was sent. The node may have executed it.
@@ -48,6 +51,7 @@ pub enum ClientError {
         /// The node's address.
         node: Arc<str>,
         /// How the connection was lost.
+        #[source]
         reason: LinkError,
     },
     /// The call's deadline passed before a reply arrived.
@@ -70,7 +74,7 @@ pub enum ClientError {
     },
     /// The node replied with an error.
     #[error("{0}")]
-    Server(ServerError),
+    Server(#[source] ServerError),
     /// The nodes redirected the command too often, because they do not agree on the owner of its slot.
     #[error("gave up after {count} redirections, the last to {last}")]
     Redirects {
@@ -183,13 +187,13 @@ pub enum LinkError {
     /// The node refused the login or another setting of the connection: a wrong password, a database that does not
     /// exist, too many clients.
     #[error("the node refused the connection: {0}")]
-    Refused(ServerError),
+    Refused(#[source] ServerError),
     /// The node at this address does not belong to the client's cluster.
     #[error("the node does not belong to the client's cluster")]
     OtherCluster,
     /// The callback of [`ClientBuilder::credentials`](crate::ClientBuilder::credentials) has failed.
     #[error("the credentials are not available: {0}")]
-    Credentials(Arc<str>),
+    Credentials(#[source] SharedError<Box<dyn std::error::Error + Send + Sync>>),
     /// The node's certificate is not trusted: it is from an unknown authority, for another name, or expired.
     #[error("{0}; check the authorities that the client was given, and that the seed is a name in the certificate")]
     Certificate(Arc<str>),
@@ -198,7 +202,7 @@ pub enum LinkError {
     Tls(Arc<str>),
     /// The client is waiting before it reconnects. Contains the error of the last attempt.
     #[error("not reachable a moment ago ({0})")]
-    BackingOff(Arc<str>),
+    BackingOff(#[source] SharedError<LinkError>),
     /// The call was made outside of a Tokio runtime, and the runtime that served the connections has ended.
     #[error("there is no Tokio runtime to connect in")]
     NoRuntime,
@@ -211,6 +215,10 @@ pub enum LinkError {
 }
 
 impl LinkError {
+    pub(crate) fn of_credentials(error: Box<dyn std::error::Error + Send + Sync>) -> Self {
+        Self::Credentials(SharedError::new(error, |error| Some(&**error)))
+    }
+
     /// Whether a later attempt may succeed. It will not after a wrong password or an untrusted certificate.
     #[must_use]
     pub fn may_pass(&self) -> bool {

@@ -19,14 +19,30 @@ type SnapshotFn<T> = Box<dyn Fn() -> T + Send + Sync>;
 /// `db_client_operation_duration_seconds`, the name in OpenTelemetry's conventions, which general database dashboards
 /// use. Each request counts, including retries and each command of a pipeline.
 ///
-/// ```no_run
-/// # use rondache_client::{Client, cache::Cache, metrics::PrometheusCollector};
-/// # fn example(client: Client, cache: Cache, mut registry: prometheus_client::registry::Registry) {
+/// Use the library that this crate re-exports. A registry of another version does not accept the collector.
+///
+/// ```
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use rondache_client::{
+///     Client,
+///     cache::Cache,
+///     metrics::PrometheusCollector,
+///     prometheus_client::{encoding::text::encode, registry::Registry},
+/// };
+///
+/// let client = Client::builder().seed("127.0.0.1:6379").build_lazy()?;
+/// let cache = Cache::new(client.clone());
 /// let collector = PrometheusCollector::default()
 ///     .client("main", move || client.metrics())
 ///     .cache("shop", move || cache.metrics());
+/// let mut registry = Registry::default();
 /// registry.register_collector(Box::new(collector));
-/// # }
+///
+/// // In the handler of `/metrics`:
+/// let mut page = String::new();
+/// encode(&mut page, &registry)?;
+/// assert!(page.contains("rondache_client_errors"));
+/// # Ok(()) }
 /// ```
 #[derive(Default)]
 pub struct PrometheusCollector {

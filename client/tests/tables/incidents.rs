@@ -144,3 +144,21 @@ async fn error_of_a_connection_keeps_its_causes() {
     let builder = node.client_builder().credentials(|| async { Err(query_error()) });
     assert_caused_by_query(&builder.build().await.unwrap_err());
 }
+
+#[cfg(feature = "prometheus")]
+#[tokio::test]
+async fn loads_show_in_a_registry_of_the_exported_library() {
+    use rondache_client::{
+        metrics::PrometheusCollector,
+        prometheus_client::{encoding::text::encode, registry::Registry},
+    };
+
+    let cache = Cache::in_memory();
+    with_counting_loader(cache.table("row", TTL)).get(&7).await.unwrap();
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(PrometheusCollector::default().cache("shop", move || cache.metrics())));
+
+    let mut page = String::new();
+    encode(&mut page, &registry).unwrap();
+    assert!(page.lines().any(|line| line.contains("loads") && line.ends_with(" 1")), "{page}");
+}
