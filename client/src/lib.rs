@@ -21,6 +21,7 @@
 //! | a command | a method of [`Client`], or [`Cmd`] with [`Client::query`] |
 //! | many commands | [`Client::pipeline`], split among the owners; [`Client::transaction`], executed together |
 //! | a change that depends on the old value | [`Client::update`], and [`Client::watch`] for several keys |
+//! | a lock, `SET … NX EX` | [`Client::set_nx`], and the [recipe](guide#take-a-lock) |
 //! | scripts | [`Script`] |
 //! | iterating over keys | [`Client::scan`] and the other scans |
 //! | messages | [`Client::subscribe`] and the other subscriptions |

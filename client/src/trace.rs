@@ -14,6 +14,8 @@
 //! an error reply), `error.type` (the same, or the kind of [`ClientError`]), and its own `otel.name`, `otel.kind` and
 //! `otel.status_code`.
 //!
+//! A read of a table has the span `cache_get`, with only `table` and `outcome`: `hit`, `miss`, `stale` or `error`.
+//!
 //! Spans never contain keys or values. Without a subscriber for this level, a call only checks twice whether there is
 //! one.
 
@@ -67,6 +69,20 @@ fn add_attempt_to_current_call(node: Arc<str>) {
             nodes.push(node);
         }
     });
+}
+
+/// Creates the span of a table's read.
+#[cfg(feature = "cache")]
+#[inline]
+pub(crate) fn table_span(table: &str) -> Span {
+    debug_span!("cache_get", table, outcome = Empty)
+}
+
+/// Reports a hit in local memory afterwards, so that an untraced hit needs no span.
+#[cfg(feature = "cache")]
+#[cold]
+pub(crate) fn record_local_hit(table: &str) {
+    table_span(table).entered().record("outcome", "hit");
 }
 
 /// Creates a span with the fields that all calls share, preceded by the extra fields in `$field`.

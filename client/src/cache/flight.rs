@@ -89,6 +89,10 @@ impl<V, E> Flights<V, E> {
     pub(super) fn detach(&self, name: &[u8]) {
         self.0.lock().remove(name);
     }
+
+    pub(super) fn detach_all(&self) {
+        self.0.lock().clear();
+    }
 }
 
 impl<V, E> Flight<V, E> {

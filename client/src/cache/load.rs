@@ -34,7 +34,7 @@ use super::{
     limit::{Permit, WarningLimit},
     local::LocalMemory,
     shared::CacheState,
-    store::{Failure, Fetched, InvalidationListener, Release, Token, TrackingGuarantee},
+    store::{Failure, Fetched, InvalidationListener, Release, Target, Token, TrackingGuarantee},
     tags::{self, TAGS_MAX},
 };
 use crate::{
@@ -480,7 +480,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                 flight.progress.send_modify(|progress| progress.valid_at = sent_at);
             }
             if is_outdated() {
-                let _ = store.delete(&flight.name).await;
+                let _ = store.delete(&Target::Key(flight.name.clone())).await;
             }
         }
         Ok(())
@@ -494,13 +494,28 @@ impl<K, V: Send + Sync + 'static, E: Send + Sync> InvalidationListener for Table
         }
     }
 
-    fn on_local_invalidation(&self, name: &[u8]) {
-        if name.starts_with(self.prefix.as_bytes()) {
-            // Detach the running load first. Otherwise it could put its old value into `unstored` after the removal
-            // below.
-            self.flights.detach(name);
-            self.unstored.invalidate(name);
-            self.on_stored_value_changed(name);
+    fn on_local_invalidation(&self, target: &Target) {
+        // Detach running loads first. Otherwise they could put their old values into `unstored` after the removal.
+        match target {
+            Target::Key(name) if name.starts_with(self.prefix.as_bytes()) => {
+                self.flights.detach(name);
+                self.unstored.invalidate(name);
+            }
+            Target::Prefix(prefix) if self.prefix.starts_with(prefix) => {
+                self.flights.detach_all();
+                self.unstored.invalidate_all();
+            }
+            _ => return,
+        }
+
+        self.on_local_deletion(target);
+    }
+
+    fn on_local_deletion(&self, target: &Target) {
+        match (target, &self.local) {
+            (Target::Key(name), _) => self.on_stored_value_changed(name),
+            (Target::Prefix(prefix), Some(local)) if self.prefix.starts_with(prefix) => local.invalidate_all(),
+            _ => {}
         }
     }
 }

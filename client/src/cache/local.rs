@@ -59,6 +59,12 @@ impl<T: Send + Sync + 'static> LocalMemory<T> {
         self.entries.invalidate(name);
     }
 
+    pub(super) fn invalidate_all(&self) {
+        self.generations.iter().for_each(|generation| *generation.lock() += 1);
+        // Moka's own `invalidate_all` goes by clock readings, and two of those can be equal.
+        self.entries.iter().for_each(|(name, _)| self.entries.invalidate(&name[..]));
+    }
+
     fn generation_counter(&self, name: &[u8]) -> &Mutex<u64> {
         &self.generations[xxh3_64(name) as usize % GENERATION_COUNTERS]
     }

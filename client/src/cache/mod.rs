@@ -56,7 +56,7 @@ pub use table::Table;
 use crate::{Client, ClientError, metrics::TableSnapshot};
 use limit::LoadLimit;
 use shared::CacheState;
-use store::{InMemory, RemoteStore, Store};
+use store::{InMemory, RemoteStore, Store, Target};
 
 /// The tables in front of one origin. They share a limit on loads. Cloning is cheap.
 #[derive(Clone)]
@@ -100,7 +100,8 @@ impl Cache {
         let names = Vec::from_iter(tags.into_iter().map(|tag| self.0.key_of_tag(tag)));
         self.0.tag_invalidations.record(&names);
 
-        Arc::clone(&self.0).invalidate(names, crate::runtime::clamp_duration(Duration::MAX)).await
+        let targets = names.into_iter().map(Target::Key).collect();
+        Arc::clone(&self.0).invalidate(targets, crate::runtime::clamp_duration(Duration::MAX)).await
     }
 
     /// Returns the counters of each table, in the order of their names.

@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     limit::LoadLimit,
-    store::{Listeners, Store},
+    store::{Listeners, Store, Target},
     tags::TagInvalidations,
 };
 use crate::{ClientError, join::join_in_chunks, metrics::cache::TableMetrics};
@@ -68,10 +68,14 @@ impl CacheState {
     }
 
     /// Deletes keys in a task that outlives the caller. After a failure the task retries for up to `patience`.
-    pub(super) async fn invalidate(self: Arc<Self>, names: Vec<Bytes>, patience: Duration) -> Result<(), ClientError> {
-        names.iter().for_each(|name| self.tables.for_each(|table| table.on_local_invalidation(name)));
+    pub(super) async fn invalidate(
+        self: Arc<Self>,
+        targets: Vec<Target>,
+        patience: Duration,
+    ) -> Result<(), ClientError> {
+        targets.iter().for_each(|target| self.tables.for_each(|table| table.on_local_invalidation(target)));
         let (caller, first_result) = oneshot::channel();
-        tokio::spawn(async move { self.deliver_invalidation(names, caller, Instant::now() + patience).await });
+        tokio::spawn(async move { self.deliver_invalidation(targets, caller, Instant::now() + patience).await });
         first_result.await.unwrap_or(Err(ClientError::Closed))
     }
 
@@ -81,19 +85,19 @@ impl CacheState {
     /// all earlier ones have finished.
     async fn deliver_invalidation(
         &self,
-        names: Vec<Bytes>,
+        targets: Vec<Target>,
         mut caller: oneshot::Sender<Result<(), ClientError>>,
         until: Instant,
     ) {
         let is_any_late = || Arc::strong_count(&self.late) > 1;
-        let (was_any_late, mut left) = (is_any_late(), names.clone());
+        let (was_any_late, mut left) = (is_any_late(), targets.clone());
         let result = tokio::select! {
             result = self.delete(&mut left) => Some(result),
             () = caller.closed() => None,
         };
         let late = (!left.is_empty()).then(|| Arc::clone(&self.late));
         let room = (was_any_late || is_any_late())
-            .then(|| self.retried_keys.try_acquire_many(names.len().try_into().ok()?).ok())
+            .then(|| self.retried_keys.try_acquire_many(targets.len().try_into().ok()?).ok())
             .flatten();
         let (_until_done, done) = oneshot::channel();
         let before = room.as_ref().and_then(|_| self.last_queued_invalidation.lock().replace(done));
@@ -102,32 +106,34 @@ impl CacheState {
         drop(late);
         if let Some(before) = before {
             let _ = before.await;
-            self.delete_with_retries(names, until).await;
+            self.delete_with_retries(targets, until).await;
         }
     }
 
-    async fn delete_with_retries(&self, mut names: Vec<Bytes>, until: Instant) {
-        let may_pass = |error: ClientError| !matches!(error, ClientError::Closed) && error.code() != Some("NOPERM");
-        let mut goes_on = self.delete(&mut names).await.is_err_and(may_pass);
-        let mut names = VecDeque::from(names);
-        while goes_on && !names.is_empty() && Instant::now() < until {
-            let mut turn = Vec::from_iter(names.drain(..names.len().min(FAILURES_PER_INTERVAL_MAX)));
+    async fn delete_with_retries(&self, mut targets: Vec<Target>, until: Instant) {
+        let may_pass = |error: ClientError| {
+            !matches!(error, ClientError::Closed) && error.code() != Some("NOPERM") && !error.is_unknown_command()
+        };
+        let mut goes_on = self.delete(&mut targets).await.is_err_and(may_pass);
+        let mut targets = VecDeque::from(targets);
+        while goes_on && !targets.is_empty() && Instant::now() < until {
+            let mut turn = Vec::from_iter(targets.drain(..targets.len().min(FAILURES_PER_INTERVAL_MAX)));
             let _places = self.retry_places.acquire_many(turn.len() as u32).await;
             if let Err(error) = self.delete(&mut turn).await {
                 goes_on = may_pass(error);
                 sleep(RETRY_INTERVAL).await;
             }
-            names.extend(turn);
+            targets.extend(turn);
         }
     }
 
-    /// Deletes the keys once. Keys whose deletion failed stay in `names`.
-    async fn delete(&self, names: &mut Vec<Bytes>) -> Result<(), ClientError> {
-        let results = join_in_chunks(names.iter(), |name| self.store.delete(name)).await;
+    /// Deletes the keys once. Keys whose deletion failed stay in `targets`.
+    async fn delete(&self, targets: &mut Vec<Target>) -> Result<(), ClientError> {
+        let results = join_in_chunks(targets.iter(), |target| self.store.delete(target)).await;
         // Drop the local copies again: a read during the deletion may have cached the old value.
-        names.iter().for_each(|name| self.tables.for_each(|table| table.on_stored_value_changed(name)));
+        targets.iter().for_each(|target| self.tables.for_each(|table| table.on_local_deletion(target)));
         let mut failures = results.iter().map(Result::is_err);
-        names.retain(|_| failures.next() == Some(true));
+        targets.retain(|_| failures.next() == Some(true));
         results.into_iter().collect()
     }
 }

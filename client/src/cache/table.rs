@@ -17,6 +17,7 @@ use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
+use tracing::{Instrument, Span};
 
 use super::{
     error::{BoxError, TableError},
@@ -24,10 +25,10 @@ use super::{
     key::{TableKey, ToKey},
     limit::Permit,
     load::{LoadJob, LocalValue, TableState},
-    store::Failure,
+    store::{Failure, Target},
     tags,
 };
-use crate::{ClientError, join::join_in_chunks, metrics::TableSnapshot, runtime::clamp_duration};
+use crate::{ClientError, RequestError, join::join_in_chunks, metrics::TableSnapshot, runtime::clamp_duration, trace};
 
 /// How often a waiting caller reads the key again. Another process may store the value before this process's load ends.
 const REREAD_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,6 +41,9 @@ const LOCAL_TTL_MAX: Duration = Duration::from_secs(60);
 const LOADER_NESTING_MAX: usize = 16;
 /// After a failed load, an expired value is returned for this time without another attempt.
 const FAILED_LOAD_BACKOFF: Duration = Duration::from_secs(1);
+
+/// Room for a number or a UUID, so that a key's name seldom has to grow.
+const USUAL_KEY_LEN_MAX: usize = 40;
 
 /// Values of type `V` by keys of type `K`, with a loader that fails with `E`. Cloning is cheap.
 ///
@@ -63,6 +67,8 @@ struct KeyLookup<K, V, E> {
     key: K,
     name: Bytes,
     found: Option<ValueWithExpiry<V>>,
+    /// Whether `found` was past its TTL when it was read.
+    is_stale: bool,
     /// An expired value to fall back on if the load fails.
     expired: Option<ValueWithExpiry<V>>,
     /// The stored bytes, if a load must replace them: they are near or past expiry, or cannot be decoded.
@@ -98,11 +104,14 @@ where
         &self,
         key: &Q,
     ) -> Result<V, TableError<E>> {
-        match self.get_local(key) {
-            Some(value) => Ok(value),
-            // Boxed to keep the future of a local hit small.
-            None => Ok(Box::pin(self.read_or_load(vec![(self.store_key(key), key.to_owned())])).await?.remove(0)),
+        if let Some(value) = self.get_local(key) {
+            if trace::is_enabled() {
+                trace::record_local_hit(&self.core.settings.name);
+            }
+            return Ok(value);
         }
+
+        Ok(self.read_or_load_in_span(vec![(self.store_key(key), key.to_owned())]).await?.remove(0))
     }
 
     /// Returns the values of many keys, in their order. A [batch loader](super::TableBuilder::batch_loader) gets all
@@ -121,7 +130,7 @@ where
             .filter(|(_, value)| value.is_none())
             .map(|(key, _)| (self.store_key(key), key.to_key()))
             .collect();
-        let mut others = self.read_or_load(others).await?.into_iter();
+        let mut others = self.read_or_load_in_span(others).await?.into_iter();
         Ok(local.into_iter().filter_map(|value| value.or_else(|| others.next())).collect())
     }
 
@@ -150,6 +159,24 @@ where
         self.invalidate_store_keys(names).await
     }
 
+    /// Removes all keys of the table, as [`invalidate`](Self::invalidate) removes one. For the table `user` these are
+    /// all keys that begin with `user:`, whoever has stored them.
+    ///
+    /// The nodes visit every key of the database, which takes seconds for each million. If you need this often, give
+    /// all values a common [tag](super::TableBuilder::tags) instead.
+    ///
+    /// # Errors
+    /// As [`invalidate`](Self::invalidate). Also fails, and does not try again, if the user may not send `INVALIDATE`,
+    /// or if the table's name or prefix contains `*`.
+    pub async fn invalidate_all(&self) -> Result<(), ClientError> {
+        let prefix = self.core.prefix.clone();
+        if prefix.contains('*') {
+            return Err(RequestError::Arguments(format!("INVALIDATE: the prefix {prefix} contains *")).into());
+        }
+
+        self.invalidate_targets(vec![Target::Prefix(prefix)]).await
+    }
+
     /// Returns the table's counters.
     #[must_use]
     pub fn metrics(&self) -> TableSnapshot {
@@ -157,17 +184,22 @@ where
     }
 
     async fn invalidate_store_keys(&self, names: Vec<Bytes>) -> Result<(), ClientError> {
-        let TableState { cache, settings, metrics, .. } = &*self.core;
-        metrics.counters.invalidations.add(names.len() as u64);
+        self.core.metrics.counters.invalidations.add(names.len() as u64);
+        self.invalidate_targets(names.into_iter().map(Target::Key).collect()).await
+    }
+
+    async fn invalidate_targets(&self, targets: Vec<Target>) -> Result<(), ClientError> {
+        let TableState { cache, settings, .. } = &*self.core;
         let life = Duration::from_millis(settings.life_ms());
-        let removed = tokio::time::timeout(self.deadline, Arc::clone(cache).invalidate(names, life)).await;
+        let removed = tokio::time::timeout(self.deadline, Arc::clone(cache).invalidate(targets, life)).await;
         removed.unwrap_or_else(|_| {
             Err(ClientError::Timeout { node: "the owner".into(), sent: true, after: self.deadline })
         })
     }
 
     fn store_key<const N: usize>(&self, key: &(impl TableKey<N> + ?Sized)) -> Bytes {
-        let mut name = self.core.prefix.clone();
+        let mut name = String::with_capacity(self.core.prefix.len() + USUAL_KEY_LEN_MAX);
+        name.push_str(&self.core.prefix);
         key.write_to(&mut name);
         name.into()
     }
@@ -186,13 +218,20 @@ where
         Some(entry.value.clone())
     }
 
-    async fn read_or_load(&self, keys: Vec<(Bytes, K)>) -> Result<Vec<V>, TableError<E>> {
+    fn read_or_load_in_span(&self, keys: Vec<(Bytes, K)>) -> impl Future<Output = Result<Vec<V>, TableError<E>>> {
+        let span = trace::table_span(&self.core.settings.name);
+        // Boxed to keep the future of a local hit small.
+        Box::pin(self.read_or_load(keys, span.clone())).instrument(span)
+    }
+
+    async fn read_or_load(&self, keys: Vec<(Bytes, K)>, span: Span) -> Result<Vec<V>, TableError<E>> {
         let call = CallContext {
             began_at: LogicalTime::now(),
             until: Instant::now() + self.deadline,
             outer: Permit::of_current_task(),
         };
-        let wanted = |(name, key)| KeyLookup { name, key, found: None, expired: None, due: None, flight: None };
+        let wanted =
+            |(name, key)| KeyLookup { name, key, found: None, is_stale: false, expired: None, due: None, flight: None };
         let mut all: Vec<_> = keys.into_iter().map(wanted).collect();
         let _ = timeout_at(call.until, join_in_chunks(all.iter_mut(), |wanted| self.look_up(wanted, &call))).await;
         let (hits, mut misses): (Vec<_>, Vec<_>) = all.iter_mut().partition(|wanted| wanted.found.is_some());
@@ -202,22 +241,44 @@ where
         // Load in chunks, so that one large call cannot fill the queue of loads.
         let turn_len = if settings.loads_batches { usize::MAX } else { cache.limit.loads_max };
         self.refresh_due_values(&hits, turn_len);
+
+        let has_missed = !misses.is_empty();
+        // Boxed to keep the future of a hit small.
+        let loaded = if has_missed { Box::pin(self.load_in_turns(&mut misses, turn_len, &call)).await } else { Ok(()) };
+        let outcome = match loaded {
+            Err(_) => "error",
+            Ok(()) if all.iter().any(|wanted| wanted.is_stale) => "stale",
+            Ok(()) if has_missed => "miss",
+            Ok(()) => "hit",
+        };
+        span.record("outcome", outcome);
+        loaded?;
+
+        let values = all.into_iter().filter_map(|wanted| wanted.found);
+        Ok(values
+            .inspect(|dated| call.outer.iter().for_each(|outer| outer.cap_expiry(dated.life)))
+            .map(|dated| dated.value)
+            .collect())
+    }
+
+    async fn load_in_turns(
+        &self,
+        misses: &mut [&mut KeyLookup<K, V, E>],
+        turn_len: usize,
+        call: &CallContext,
+    ) -> Result<(), TableError<E>> {
         for (nth, turn) in misses.chunks_mut(turn_len).enumerate() {
             // Start the first chunk even after the deadline. Otherwise callers with short deadlines might never trigger
             // a load.
             if nth == 0 || Instant::now() < call.until {
-                self.wait_for_loads(turn, &call).await?;
+                self.wait_for_loads(turn, call).await?;
             } else {
                 turn.iter_mut().try_for_each(|wanted| {
                     self.use_result_or_stale_value(wanted, Err(TableError::TimedOut(self.deadline)))
                 })?;
             }
         }
-        let values = all.into_iter().filter_map(|wanted| wanted.found);
-        Ok(values
-            .inspect(|dated| call.outer.iter().for_each(|outer| outer.cap_expiry(dated.life)))
-            .map(|dated| dated.value)
-            .collect())
+        Ok(())
     }
 
     /// Reads a key from the store. Falls back on a value that this process has just loaded but could not store.
@@ -266,6 +327,7 @@ where
             && !cache.tag_invalidations.has_any_since(&kept.tags, kept.load_began_at)
         {
             (wanted.found, wanted.due) = (Some(kept.dated.clone()), None);
+            wanted.is_stale = false;
         }
     }
 
@@ -291,6 +353,7 @@ where
             self.core.metrics.counters.stale_on_error.increment();
         }
         wanted.found = Some(dated);
+        wanted.is_stale = now_ms >= life.fresh_until_ms;
         wanted.due.take_if(|_| since_failure < FAILED_LOAD_BACKOFF);
     }
 
@@ -389,6 +452,7 @@ where
         wanted: &mut KeyLookup<K, V, E>,
         result: Result<ValueWithExpiry<V>, TableError<E>>,
     ) -> Result<(), TableError<E>> {
+        wanted.is_stale = result.is_err();
         let expired = |error| {
             wanted.expired.take().inspect(|_| self.core.metrics.counters.stale_on_error.increment()).ok_or(error)
         };

@@ -92,7 +92,7 @@ async fn loader_does_not_get_a_value_that_another_process_has_invalidated() {
     let _early = spawn_gets(&users, [7]);
     sleep(LOAD_TIME / 2).await;
     origin.version.store(1, SeqCst);
-    cache.0.store.delete(&"user:7".into()).await.unwrap();
+    cache.0.store.delete(&Target::Key("user:7".into())).await.unwrap();
     assert_eq!(page_table_reading_users(&cache, &users).get(&7).await.ok(), Some(1));
 }
 

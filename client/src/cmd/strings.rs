@@ -23,8 +23,10 @@ commands! {
     /// Like [`set_with`], but returns the previous value.
     set_get<T>(key: impl ToArg, value: impl ToArg, options: impl Into<SetOptions>) -> Option<T> =
         options.into().add_to(Cmd::new("SET").arg(key).arg(value).arg("GET"));
-    /// Stores a value with a TTL if the key does not exist, for example to take a lock. Returns whether it was stored.
-    /// Unlike with [`set_for`], the node does not shorten the TTL by a random share.
+    /// `SET … NX` with a TTL: stores a value if the key does not exist. Returns whether it was stored. Unlike with
+    /// [`set_for`], the node does not shorten the TTL by a random share. The guide has a
+    /// [recipe for a lock](crate::guide#take-a-lock).
+    #[doc(alias("set_nx_ex", "setnx", "lock"))]
     set_nx(key: impl ToArg, value: impl ToArg, ttl: Duration) -> bool =
         Cmd::new("SET").arg(key).arg(value).arg("NX").arg("PX").arg(nonzero_millis(ttl));
     /// Stores a value if the present value is `expected` (`SET … IFEQ`). Returns whether it was stored. Requires

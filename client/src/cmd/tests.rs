@@ -40,7 +40,7 @@ const COMMANDS_WITHOUT_FUNCTIONS: &[(&str, &str)] = &[
     ("fetch", "Table::get"),
     ("fill", "Table::get"),
     ("release", "Table::get"),
-    ("invalidate", "for operators and deployments"),
+    ("invalidate", "Table::invalidate_all"),
     ("scan", "Client::scan"),
     ("sscan", "Client::sscan"),
     ("zscan", "Client::zscan"),

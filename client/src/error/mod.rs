@@ -125,6 +125,11 @@ impl ClientError {
         }
     }
 
+    #[cfg(feature = "cache")]
+    pub(crate) fn is_unknown_command(&self) -> bool {
+        matches!(self, Self::Server(error) if error.text().contains("unknown command"))
+    }
+
     /// Returns the code of an error reply, such as `WRONGTYPE` or `OOM`. Returns `None` for all other errors.
     #[must_use]
     pub fn code(&self) -> Option<&str> {

@@ -6,3 +6,4 @@ mod reads;
 mod redirects;
 mod scripts;
 mod spans;
+mod tables;

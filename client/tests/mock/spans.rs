@@ -1,9 +1,13 @@
 //! Tests of the `tracing` spans.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use rondache_client::{Cmd, cmd};
+use rondache_client::{
+    Cmd,
+    cache::{Cache, Table},
+    cmd,
+};
 use tracing::{
     Level, Subscriber,
     field::{Field, Visit},
@@ -17,7 +21,10 @@ use tracing_subscriber::{
     registry::LookupSpan,
 };
 
-use crate::mock::node::{MockAction, MockNode, is_command, listen, single_owner_slots_reply};
+use crate::{
+    mock::node::{MockAction, MockNode, is_command, listen, single_owner_slots_reply},
+    tables::wait_until,
+};
 
 /// The name and the fields of a span that has ended.
 #[derive(Clone, Debug, Default)]
@@ -223,7 +230,7 @@ async fn loader_runs_in_the_span_of_its_request_and_a_hidden_failure_is_logged_o
             self.0.lock().push(context.lookup_current().map_or("none", |span| span.name()));
         }
     }
-    let (spans, ttl) = (Arc::default(), std::time::Duration::from_secs(100));
+    let (spans, ttl) = (Arc::default(), Duration::from_secs(100));
     let _guard = tracing::subscriber::set_default(
         Registry::default().with(LevelFilter::INFO).with(Warnings(Arc::clone(&spans))),
     );
@@ -237,4 +244,25 @@ async fn loader_runs_in_the_span_of_its_request_and_a_hidden_failure_is_logged_o
         tokio::time::advance(ttl * 3 / 10).await;
     }
     assert_eq!(*spans.lock(), ["request"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn span_of_a_table_says_hit_miss_stale_or_error() {
+    let (spans, _guard) = SpanCollector::install(Level::DEBUG);
+    let began = tokio::time::Instant::now();
+    let rows: Table<u32, u32> =
+        Cache::in_memory().table("row", Duration::from_secs(100)).loader(move |key| async move {
+            if began.elapsed().is_zero() { Ok(key) } else { Err("the origin is down".into()) }
+        });
+
+    // The first stale value is returned during its refresh, and the second instead of an error.
+    for (seconds, outcome) in [(0, "miss"), (0, "hit"), (100, "stale"), (50, "stale"), (100, "error")] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        let _ = rows.get(&7).await;
+
+        let is_get = |span: &RecordedSpan| span.name == "cache_get";
+        wait_until("the span has ended", async || spans.0.lock().iter().any(is_get)).await;
+        let span = spans.take().into_iter().find(is_get).expect("it has ended");
+        assert_eq!((span.field("table"), span.field("outcome")), ("row", outcome));
+    }
 }

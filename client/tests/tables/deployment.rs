@@ -156,3 +156,41 @@ async fn tagged_value_from_a_lagging_origin_is_loaded_again() {
     let (_, last) = (pages.get(&7).await.unwrap(), pages.get(&8).await.unwrap());
     wait_until("the page is loaded again", async || pages.get(&8).await.unwrap() > last).await;
 }
+
+#[tokio::test]
+async fn invalidation_of_a_table_reaches_its_local_and_unstored_values_and_no_other_table() {
+    let node = TestNode::start();
+    let cache = cache_with_own_client(node.client_builder()).await;
+    let [rows, others] = ["row", "rows"].map(|name| with_counting_loader(cache.table(name, TTL).local(10)));
+    wait_for_local_hit(&rows, 1).await;
+    others.get(&7).await.unwrap();
+
+    rows.invalidate_all().await.unwrap();
+    assert_eq!((rows.get(&7).await.unwrap(), others.get(&7).await.unwrap()), (2, 1));
+
+    node.stop();
+    let unstored = rows.get(&8).await.unwrap();
+    rows.invalidate_all().await.unwrap_err();
+    assert!(rows.get(&8).await.unwrap() > unstored);
+}
+
+#[tokio::test]
+async fn forbidden_invalidation_of_a_table_is_an_error() {
+    let (_node, admin, proxy) = start_node_with_proxy().await;
+    run_command(&admin, "ACL SETUSER app -@dangerous").await;
+
+    let rows = with_counting_loader(cache_with_own_client(proxy.builder()).await.table("row", TTL));
+    assert_eq!(rows.invalidate_all().await.unwrap_err().code(), Some("NOPERM"));
+}
+
+#[tokio::test]
+async fn lock_has_one_holder_and_a_former_holder_cannot_release_it() {
+    let node = TestNode::start();
+    let client = node.client().await;
+    assert!(client.set_nx("lock:report", "first", Duration::from_millis(20)).await.unwrap());
+    wait_until("the lock has expired", async || client.set_nx("lock:report", "second", TTL).await.unwrap()).await;
+
+    assert!(!client.del_if_eq("lock:report", "first").await.unwrap());
+    assert!(!client.set_nx("lock:report", "third", TTL).await.unwrap());
+    assert!(client.del_if_eq("lock:report", "second").await.unwrap());
+}

@@ -118,7 +118,9 @@ impl Process {
     async fn update_and_invalidate(&self, key: usize) {
         let version = self.world.rows[key].fetch_add(1, SeqCst) + 1;
         self.rows.invalidate(&key).await.expect("a lost connection is replaced");
-        self.pages.invalidate(&key).await.expect("a lost connection is replaced");
+        let is_wholesale = self.world.random_below(4) == 0;
+        let removed = if is_wholesale { self.pages.invalidate_all().await } else { self.pages.invalidate(&key).await };
+        removed.expect("a lost connection is replaced");
         let tag = if self.world.random_below(4) == 0 { "all".to_owned() } else { format!("row:{key}") };
         self.cache.invalidate_tags([tag]).await.expect("a lost connection is replaced");
         self.world.invalidations[key].lock().push(Invalidation {

@@ -69,4 +69,8 @@ impl InMemory {
     pub(super) fn delete(&self, name: &Bytes) {
         self.keys.lock().remove(name);
     }
+
+    pub(super) fn delete_prefix(&self, prefix: &str) {
+        self.keys.lock().retain(|name, _| !name.starts_with(prefix.as_bytes()));
+    }
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 pub(super) use self::{
     in_memory::InMemory,
     remote::RemoteStore,
-    reply::{Failure, Fetched, Release, Token},
+    reply::{Failure, Fetched, Release, Target, Token},
     tracking::{InvalidationListener, Listeners, TrackingGuarantee},
 };
 use crate::ClientError;
@@ -84,10 +84,13 @@ impl Store {
         }
     }
 
-    pub(super) async fn delete(&self, name: &Bytes) -> Result<(), ClientError> {
-        match self {
-            Self::Remote(remote) => remote.delete(name).await?,
-            Self::InMemory(map) => map.delete(name),
+    pub(super) async fn delete(&self, target: &Target) -> Result<(), ClientError> {
+        match (self, target) {
+            (Self::Remote(remote), Target::Key(name)) => remote.delete(name).await?,
+            // Boxed to keep the future of a key's deletion small.
+            (Self::Remote(remote), Target::Prefix(prefix)) => Box::pin(remote.delete_prefix(prefix)).await?,
+            (Self::InMemory(map), Target::Key(name)) => map.delete(name),
+            (Self::InMemory(map), Target::Prefix(prefix)) => map.delete_prefix(prefix),
         }
         Ok(())
     }

@@ -18,6 +18,11 @@ use crate::{
     topology::NodeLink,
 };
 
+/// INVALIDATE visits all keys of a database. After a timeout it would have to begin again.
+const INVALIDATE_DEADLINE: Duration = Duration::from_secs(3600);
+/// Without INVALIDATE, this many keys are scanned or deleted in one request.
+const SCAN_PAGE_LEN: usize = 1000;
+
 /// An owner that has timed out. Tables skip it until `probe`, a background EXISTS, finishes in time.
 struct OpenBreaker {
     /// `None`: the owner is not known.
@@ -36,10 +41,6 @@ pub(crate) struct RemoteStore {
     tracker: Tracker,
     tag_prefix: String,
     warnings: WarningLimit,
-}
-
-fn is_unknown_command(error: &ClientError) -> bool {
-    matches!(error, ClientError::Server(error) if error.text().contains("unknown command"))
 }
 
 impl RemoteStore {
@@ -87,7 +88,7 @@ impl RemoteStore {
             Some(Err(error)) if error.may_have_executed() => {
                 self.abandoned.end_after_fetch(name.clone(), fetch, ready(Err(error.clone())));
             }
-            Some(Err(error)) if is_unknown_command(error) => {
+            Some(Err(error)) if error.is_unknown_command() => {
                 let (value, _) = self.get(name, None).await?;
                 let token = (renews || value.is_none()).then_some(Token::Unchecked);
                 return Ok(Fetched { value, ttl_ms: None, token });
@@ -135,6 +136,37 @@ impl RemoteStore {
             Err(error) if !matches!(error.code(), Some("ERR" | "NOPERM")) => Err(error),
             // Fall back to DEL: Valkey and Redis do not support `RELEASE … ALL`.
             _ => self.with_deadline.cmd(key_command("DEL", name, Purpose::Invalidation)).await.map(drop),
+        }
+    }
+
+    pub(super) async fn delete_prefix(&self, prefix: &str) -> Result<(), ClientError> {
+        // With `rename-command`, a Rondache node may not know the command either.
+        let is_rondache = || !self.client.inner.config.link.cluster_id.lock().is_empty();
+
+        let invalidate = key_command("INVALIDATE", prefix.as_bytes(), Purpose::Invalidation);
+        match self.client.with_deadline(INVALIDATE_DEADLINE).cmd(invalidate).await {
+            Err(error) if error.is_unknown_command() && !is_rondache() => self.scan_and_delete(prefix).await,
+            reply => reply.map(drop),
+        }
+    }
+
+    /// For Valkey and Redis. It is no substitute for a forbidden INVALIDATE, because it misses keys that are being loaded.
+    async fn scan_and_delete(&self, prefix: &str) -> Result<(), ClientError> {
+        let pattern = String::from_iter(prefix.chars().flat_map(|letter| ['\\', letter]).chain(['*']));
+        let mut scan = self.with_deadline.scan::<Bytes>(pattern, SCAN_PAGE_LEN as u64);
+
+        loop {
+            let mut names = Vec::new();
+            while names.len() < SCAN_PAGE_LEN
+                && let Some(name) = scan.next_item().await
+            {
+                names.push(name?);
+            }
+            if names.is_empty() {
+                return Ok(());
+            }
+
+            self.with_deadline.cmd(Cmd::new("DEL").args(names)).await?;
         }
     }
 

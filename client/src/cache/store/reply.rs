@@ -1,4 +1,4 @@
-//! The replies of a store.
+//! The arguments and replies of a store.
 
 use bytes::Bytes;
 
@@ -36,4 +36,12 @@ pub(crate) enum Release {
     Failed,
     /// The node then grants no lease for one second, so other callers load the value instead of waiting.
     Unstorable,
+}
+
+/// What an invalidation deletes.
+#[derive(Clone)]
+pub(crate) enum Target {
+    Key(Bytes),
+    /// All keys with the prefix of a table.
+    Prefix(String),
 }

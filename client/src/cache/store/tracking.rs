@@ -22,6 +22,7 @@ use rondache_protocol::{resp::value::Value, slot::SLOTS};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::reply::Target;
 use crate::{
     Cmd, LinkError,
     config::{LinkConfig, observer::ConnectionObserver},
@@ -39,8 +40,10 @@ const PING_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) trait InvalidationListener: Send + Sync {
     /// Called when the stored value has changed.
     fn on_stored_value_changed(&self, name: &[u8]);
-    /// Called when this process invalidates the key, because the origin has changed.
-    fn on_local_invalidation(&self, name: &[u8]);
+    /// Called when this process begins an invalidation, because the origin has changed.
+    fn on_local_invalidation(&self, target: &Target);
+    /// Called after each attempt to delete the target from the store.
+    fn on_local_deletion(&self, target: &Target);
 }
 
 #[derive(Default)]
