@@ -427,7 +427,7 @@ fn transaction_and_script_cannot_ask_for_advice() {
 }
 
 /// Sends a request to the console, and returns the response's status code and body.
-fn console_request(node: SocketAddr, line: &str, authorization: &str) -> (u16, String) {
+pub(crate) fn console_request(node: SocketAddr, line: &str, authorization: &str) -> (u16, String) {
     let (mut socket, mut response) = (wire::connect_with_timeouts(node), String::new());
     write!(socket, "{line} HTTP/1.0\r\nauthorization: {authorization}\r\n\r\n").expect("an open port");
     socket.read_to_string(&mut response).expect("a response");

@@ -16,6 +16,8 @@ use rondache_test_kit::{TEST_TIMEOUT, lines::call, process::NodeProcess};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+use crate::advice::console_request;
+
 const KEYS: u64 = 40;
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -57,7 +59,8 @@ impl Origin {
 }
 
 fn console_advice(node: &NodeProcess) -> Value {
-    serde_json::from_str(&node.admin_get("/api/advice").expect("the console replies").1).expect("JSON")
+    let (_, body) = console_request(node.configured_addr("admin-listen"), "GET /api/advice", "");
+    serde_json::from_str(&body).expect("JSON")
 }
 
 /// A cache with its own client stands for one process.
