@@ -201,8 +201,9 @@ impl SimNode {
         let (replication, outlets) = Replication::new(node.clone(), STREAMS_PER_PEER);
         if options.has_sessions {
             // A flush would wait for replicas of the slots that are not simulated.
-            (options.slots..SLOTS)
-                .for_each(|slot| node.store.with_slot_control(slot, |control| control.discard_data()));
+            (options.slots..SLOTS).for_each(|slot| {
+                node.store.with_slot_control(slot, |control| _ = control.follow_new_owner(1, false, 0))
+            });
         }
         let addr = |port| SocketAddr::new(bus_addr(host).ip(), port);
         let me = MemberInfo {
