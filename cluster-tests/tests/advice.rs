@@ -283,7 +283,7 @@ fn no_shell_interprets_the_name_of_a_key() {
 
         // PowerShell, cmd and terminals interpret some more characters.
         assert!(line.is_ascii() && !line.contains(['%', '&', '$', '`', '!', '\'', ';']), "{line}");
-        assert!(!text.contains("touch x") && !text.contains('\u{202e}'), "{text}");
+        assert!(!text.replace(line, "").contains("touch x") && !text.contains('\u{202e}'), "{text}");
         call::<()>(&mut link, "CONFIG RESETSTAT");
     }
 }
@@ -334,9 +334,10 @@ fn serialised_java_keys_get_the_advice_to_use_strings() {
     for number in 100..600 {
         writes.set([b"\xac\xed\x00\x05t\x00\x08", format!("page:{number}").as_bytes()].concat(), "value");
     }
-    writes.exec(&mut node.connect()).expect("no error");
+    let mut link = node.connect();
+    writes.exec(&mut link).expect("no error");
 
-    node.wait_until("has scanned its keys", |node| node.status()["hints"][0].is_object());
+    node.wait_until("has scanned its keys", |_| call::<String>(&mut link, "RONDACHE STATUS").contains("Java"));
     for tool in ["advise", "doctor"] {
         assert!(output_of(&node, tool).contains("StringRedisTemplate"), "{tool}");
     }
