@@ -4,30 +4,51 @@ use rondache_cluster::simulation;
 use rondache_protocol::slot::slot_of;
 
 use super::{
-    SEEDS,
+    SEEDS_OF_LONG_SCENARIO,
+    clients::sessions::FLUSHING_CLIENT,
     scenarios::SETTLE_TIMEOUT_MS,
     world::{Options, World},
 };
 
 /// The scenario id of these runs.
 const SCENARIO_ID: u64 = 98;
+/// Enough for all steps of a rename.
+const FLUSH_DELAY_MS: u64 = 250;
 
 #[test]
 fn renamed_sessions_are_neither_lost_nor_revived() {
-    simulation::run_all_seeds(SCENARIO_ID, SEEDS, |seed| {
+    simulation::run_all_seeds(SCENARIO_ID, SEEDS_OF_LONG_SCENARIO, |seed| {
         let mut world = World::new(seed, Options { has_sessions: true, clients: 12, ..Options::default() });
         world.set_clients_running(false);
         world.start(4);
         world.settle(SETTLE_TIMEOUT_MS);
 
         // A flush excuses every loss, so only some rounds have flushes.
-        for sends_flushes in [false, true, false, true] {
+        for sends_flushes in [false, true, false] {
             world.sessions.sends_flushes = sends_flushes;
             play_handoff_or_failover(&mut world);
             check_and_forget_sessions(&mut world);
         }
+
+        play_slow_flushes(&mut world);
+        check_and_forget_sessions(&mut world);
         world.trace_digest()
     });
+}
+
+/// Flushes reach one node much later than the others, so that its sessions have time to escape.
+fn play_slow_flushes(world: &mut World) {
+    let entry = world.host_of_client(FLUSHING_CLIENT).expect("the cluster has settled");
+    let late = world.active_hosts().into_iter().find(|host| *host != entry).expect("several nodes");
+    world.network.slow_ms.insert((entry, late), FLUSH_DELAY_MS);
+
+    world.sessions.sends_flushes = true;
+    world.set_clients_running(true);
+    world.run(15_000);
+
+    world.set_clients_running(false);
+    world.heal();
+    world.settle(SETTLE_TIMEOUT_MS);
 }
 
 fn play_handoff_or_failover(world: &mut World) {

@@ -19,6 +19,8 @@ use super::{
 const PREFIX: &str = "spring:session:";
 /// The number of sessions that clients use at a time.
 const ACTIVE_SESSIONS: usize = 6;
+/// One client sends all flushes, because a concurrent one would hide a key that the first has missed.
+pub(in crate::clusters) const FLUSHING_CLIENT: usize = 0;
 
 #[derive(Debug, Default)]
 struct Session {
@@ -197,8 +199,7 @@ impl Application for Sessions {
     ) -> Option<Call> {
         self.call_count += 1;
 
-        // One client sends all flushes, because a second flush would hide a key that the first has missed.
-        let is_flush = self.sends_flushes && role == Role::Plain(0) && random.u8(..6) == 0;
+        let is_flush = self.sends_flushes && role == Role::Plain(FLUSHING_CLIENT) && random.u8(..6) == 0;
         let line = if is_flush { self.begin_flush(random) } else { self.begin_request(random, options, now) };
         Some(Call { client: self.call_count, role, asks: vec![ClientRequest::Line(line)], host, called_ms: now.ms })
     }

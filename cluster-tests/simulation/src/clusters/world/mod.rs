@@ -362,6 +362,10 @@ impl World {
         }
     }
 
+    pub(super) fn host_of_client(&self, client: usize) -> Option<usize> {
+        self.clients[client].host()
+    }
+
     pub(super) fn trace_digest(&self) -> u64 {
         self.trace.digest()
     }
