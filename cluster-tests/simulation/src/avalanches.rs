@@ -141,7 +141,7 @@ fn families_that_expire_together_get_jitter_and_no_other_key_does() {
 #[test]
 fn avalanche_gets_no_command_that_may_harm_or_hardly_helps() {
     for workload in [
-        Workload { store: "SET K v EX 150", reads_per_ms: 2, ..PRICES },
+        Workload { store: "SET K v EX 120", reads_per_ms: 2, ..PRICES },
         Workload { prefix: "app: app:revoked:", ..PRICES },
         Workload { store: "SET K v EX 600|SET K:banned 1 EX 600", ..PRICES },
         Workload { prefix: ":1:", ..PRICES },
