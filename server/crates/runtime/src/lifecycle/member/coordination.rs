@@ -269,6 +269,14 @@ impl Coordination {
         if Arc::ptr_eq(&before, &view) {
             return;
         }
+
+        // The coordinator first revisits every slot, which can take a busy machine most of a second. Writes that were
+        // acknowledged meanwhile would be lost.
+        let writes_need_quorum = partition_policy_of(&self.node.settings.load()) == PartitionPolicy::Majority;
+        if writes_need_quorum && !view.has_quorum() {
+            self.node.cluster.routing.set_refuses_writes(true);
+        }
+
         self.node.stay_awake();
         if has_silent_member(&view) {
             self.node.cluster.guard.record_disruption(clock::boot_ms());
