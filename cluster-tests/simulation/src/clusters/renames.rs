@@ -13,7 +13,7 @@ use super::{
 /// The scenario id of these runs.
 const SCENARIO_ID: u64 = 98;
 /// Enough for all steps of a rename.
-const FLUSH_DELAY_MS: u64 = 250;
+const FLUSH_DELAY_MS: u64 = 400;
 
 #[test]
 fn renamed_sessions_are_neither_lost_nor_revived() {
@@ -23,15 +23,15 @@ fn renamed_sessions_are_neither_lost_nor_revived() {
         world.start(4);
         world.settle(SETTLE_TIMEOUT_MS);
 
+        play_slow_flushes(&mut world);
+        check_and_forget_sessions(&mut world);
+
         // A flush excuses every loss, so only some rounds have flushes.
         for sends_flushes in [false, true, false] {
             world.sessions.sends_flushes = sends_flushes;
             play_handoff_or_failover(&mut world);
             check_and_forget_sessions(&mut world);
         }
-
-        play_slow_flushes(&mut world);
-        check_and_forget_sessions(&mut world);
         world.trace_digest()
     });
 }
@@ -41,6 +41,7 @@ fn play_slow_flushes(world: &mut World) {
     let entry = world.host_of_client(FLUSHING_CLIENT).expect("the cluster has settled");
     let late = world.active_hosts().into_iter().find(|host| *host != entry).expect("several nodes");
     world.network.slow_ms.insert((entry, late), FLUSH_DELAY_MS);
+    world.hosts_without_clients.insert(late);
 
     world.sessions.sends_flushes = true;
     world.set_clients_running(true);
@@ -48,6 +49,7 @@ fn play_slow_flushes(world: &mut World) {
 
     world.set_clients_running(false);
     world.heal();
+    world.hosts_without_clients.clear();
     world.settle(SETTLE_TIMEOUT_MS);
 }
 

@@ -21,6 +21,8 @@ const PREFIX: &str = "spring:session:";
 const ACTIVE_SESSIONS: usize = 6;
 /// One client sends all flushes, because a concurrent one would hide a key that the first has missed.
 pub(in crate::clusters) const FLUSHING_CLIENT: usize = 0;
+/// The time in which clients can find a session that a flush has missed.
+const FLUSH_PAUSE_MS: u64 = 300;
 
 #[derive(Debug, Default)]
 struct Session {
@@ -73,6 +75,7 @@ pub(in crate::clusters) struct Sessions {
     /// Indexes in `all`.
     active: Vec<usize>,
     call_count: usize,
+    next_flush_ms: u64,
     open_requests: BTreeMap<usize, Request>,
     /// For each flush that has not succeeded, the sessions that it must delete.
     open_flushes: BTreeMap<usize, Vec<usize>>,
@@ -199,16 +202,21 @@ impl Application for Sessions {
     ) -> Option<Call> {
         self.call_count += 1;
 
-        let is_flush = self.sends_flushes && role == Role::Plain(FLUSHING_CLIENT) && random.u8(..6) == 0;
+        let is_flush = self.sends_flushes && role == Role::Plain(FLUSHING_CLIENT);
+        if is_flush && now.ms < self.next_flush_ms {
+            return None;
+        }
+
         let line = if is_flush { self.begin_flush(random) } else { self.begin_request(random, options, now) };
         Some(Call { client: self.call_count, role, asks: vec![ClientRequest::Line(line)], host, called_ms: now.ms })
     }
 
-    fn take_replies(&mut self, call: &Call, replies: &[u8], _: Now) {
+    fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
         let id = call.client;
         let reply = &parse_replies(replies)[0];
 
         let Some(request) = self.open_requests.remove(&id) else {
+            self.next_flush_ms = now.ms + FLUSH_PAUSE_MS;
             if reply.as_error().is_none() {
                 let flushed = self.open_flushes.remove(&id).expect("a call is a request or a flush");
                 flushed.into_iter().for_each(|index| self.all[index].is_flushed = true);
