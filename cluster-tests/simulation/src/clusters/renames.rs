@@ -7,7 +7,7 @@ use super::{
     SEEDS_OF_LONG_SCENARIO,
     clients::sessions::FLUSHING_CLIENT,
     scenarios::SETTLE_TIMEOUT_MS,
-    world::{Options, World},
+    world::{Options, STEP_MS, World},
 };
 
 /// The scenario id of these runs.
@@ -38,10 +38,13 @@ fn renamed_sessions_are_neither_lost_nor_revived() {
 
 /// Flushes reach one node much later than the others, so that its sessions have time to escape.
 fn play_slow_flushes(world: &mut World) {
-    let entry = world.host_of_client(FLUSHING_CLIENT).expect("the cluster has settled");
-    let late = world.active_hosts().into_iter().find(|host| *host != entry).expect("several nodes");
-    world.network.slow_ms.insert((entry, late), FLUSH_DELAY_MS);
+    // All clients have connected to the node that was ready first. Spread them over the others.
+    let late = world.host_of_client(FLUSHING_CLIENT).expect("the cluster has settled");
     world.hosts_without_clients.insert(late);
+    world.run(STEP_MS);
+
+    let entry = world.host_of_client(FLUSHING_CLIENT).expect("the cluster has settled");
+    world.network.slow_ms.insert((entry, late), FLUSH_DELAY_MS);
 
     world.sessions.sends_flushes = true;
     world.set_clients_running(true);
