@@ -21,6 +21,8 @@ async function fetchOrLoad(redis, key, ttlSeconds, load) {
 }
 
 async function loadAndFill(redis, key, ttlSeconds, load, old, token) {
+  // If this process dies, the lease ends with its connection. Each load repeats this, because a reconnect undoes it.
+  await redis.call("CLIENT", "CAPA", "shared").catch(() => {});
   let value;
   try {
     value = await load();

@@ -13,7 +13,15 @@ async function rush(key, value) {
   console.log(`${loads}`, ...new Set(results.map((result) => result ?? "none")));
 }
 
+// Leaves a load unfinished, as a process that dies. Its lease must end long before LEASE.
+async function dieWhileLoading(key) {
+  const dying = client.duplicate();
+  await new Promise((hasBegun) => fetchOrLoad(dying, key, 300, () => new Promise(hasBegun)));
+  dying.disconnect();
+}
+
 (async () => {
+  await dieWhileLoading("page:1");
   await rush("page:1", "a");
   await client.pexpire("page:1", 1);
   while ((await client.pexpiretime("page:1")) > Date.now());
