@@ -10,7 +10,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [advisories, simulation, checked, large, unsafe, fuzz, portable, compressed, upgrade, libraries, ailing, soak, deploy]
+        part: [advisories, simulation, checked, large, unsafe, fuzz, portable, compressed, upgrade, libraries, spring, ailing, soak, deploy]
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container: { image: "rust:1.95-bookworm", options: --privileged --init }

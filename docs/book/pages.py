@@ -57,7 +57,7 @@ def blocks(page):
 
 def commands(block):
     """Pairs of a command and the output that is shown for it. In a block without prompts that is None."""
-    if block.language in ("text", "toml", "json", "rust", "rust,no_run"):
+    if block.language in ("text", "toml", "json", "yaml", "java", "rust", "rust,no_run"):
         return []
     assert block.language in ("", "sh", "console"), f"{block.place}: no test knows the language {block.language}"
     text = re.sub(r"\\\n *", "", block.text)

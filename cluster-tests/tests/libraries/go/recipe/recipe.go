@@ -1,0 +1,1 @@
+../../../../../docs/shield/recipe.go
