@@ -134,7 +134,7 @@ fn published_messages_soon_take_the_way_around_a_cut_link() {
     while !receiving.is_finished() {
         assert!(cut.elapsed() < Duration::from_secs(15), "no message has arrived since the cut");
         publisher.query_line("PUBLISH news after");
-        thread::park_timeout(Duration::from_millis(100));
+        thread::sleep(Duration::from_millis(100));
     }
     receiving.join().expect("a message arrives");
 }

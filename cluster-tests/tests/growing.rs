@@ -206,7 +206,7 @@ fn forward_with_delay(mut from: TcpStream, mut to: TcpStream, not_before: Instan
     thread::spawn(move || {
         for (due, bytes) in receiver {
             while let Some(rest) = due.max(not_before).checked_duration_since(Instant::now()) {
-                thread::park_timeout(rest);
+                thread::sleep(rest);
             }
             _ = to.set_nodelay(true).and_then(|()| to.write_all(&bytes));
         }

@@ -81,8 +81,7 @@ async fn stall_of_the_service_causes_no_loads() {
     let rows = with_counting_loader(cache.table("row", TTL));
     let before = rows.get_many(&keys).await.unwrap();
     // The fault under test: the only thread blocks while the reads are under way.
-    let (after, ()) =
-        tokio::join!(rows.get_many(&keys), async { std::thread::park_timeout(Duration::from_millis(2100)) });
+    let (after, ()) = tokio::join!(rows.get_many(&keys), async { std::thread::sleep(Duration::from_millis(2100)) });
     assert_eq!(after.unwrap(), before);
 }
 

@@ -65,6 +65,6 @@ pub fn wait_until_blocked(connection: &mut Connection, count: usize) {
             return;
         }
         assert!(Instant::now() < deadline, "not {count} clients are blocked: {clients}");
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(1));
     }
 }

@@ -6,7 +6,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
-    thread::park_timeout,
+    thread::sleep,
     time::{Duration, Instant},
 };
 
@@ -249,7 +249,7 @@ impl NodeProcess {
                 return status;
             }
             assert!(Instant::now() < deadline, "the node does not end; its log ends so:\n{}", self.log_tail());
-            park_timeout(POLL_INTERVAL);
+            sleep(POLL_INTERVAL);
         }
     }
 
@@ -293,7 +293,7 @@ impl NodeProcess {
                 panic!("the node ended ({status}) before it {what}; its log ends so:\n{}", self.log_tail());
             }
             assert!(Instant::now() < deadline, "no node that {what}; its log ends so:\n{}", self.log_tail());
-            park_timeout(interval);
+            sleep(interval);
         }
     }
 

@@ -28,7 +28,7 @@ impl Valkey {
         while TcpStream::connect(addr).is_err() {
             assert!(matches!(valkey.child.try_wait(), Ok(None)), "Valkey has ended");
             assert!(Instant::now() < deadline, "Valkey does not listen");
-            std::thread::yield_now();
+            std::thread::sleep(std::time::Duration::from_millis(1));
         }
         Some(valkey)
     }

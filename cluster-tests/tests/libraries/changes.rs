@@ -1,7 +1,7 @@
 //! All libraries in all modes work on one cluster, while nodes join, leave and die.
 
 use std::{
-    thread::{self, park_timeout},
+    thread::{self, sleep},
     time::{Duration, Instant},
 };
 
@@ -105,7 +105,7 @@ fn work_and_check(application: &mut Application, configuration: Configuration, h
     let mut errors = Vec::new();
     while !has_settled() {
         errors.extend(application.work().err());
-        park_timeout(WORK_INTERVAL);
+        sleep(WORK_INTERVAL);
     }
 
     application.assert_no_lock_has_two_holders();

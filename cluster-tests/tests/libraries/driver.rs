@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::LazyLock,
-    thread::park_timeout,
+    thread::sleep,
     time::{Duration, Instant},
 };
 
@@ -160,7 +160,7 @@ pub(super) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T
             Ok(value) => return value,
             Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
-        park_timeout(POLL_INTERVAL);
+        sleep(POLL_INTERVAL);
     }
 }
 

@@ -44,7 +44,7 @@ fn repeat_request_during(
                 let began = Instant::now();
                 errors.extend(Some(ask()).filter(|reply| !reply.starts_with("+OK")));
                 slowest = slowest.max(began.elapsed());
-                thread::park_timeout(pause);
+                thread::sleep(pause);
             }
             (errors, slowest)
         });

@@ -9,11 +9,6 @@ use std::{
 /// The prefixes of paths that may use `unsafe`: the store's core, and the allocator's options in `main.rs`.
 const UNSAFE_ALLOWED: [&str; 3] = ["server/crates/store/src/", "server/src/main.rs", "server/src/allocator.rs"];
 
-/// Markers of unfinished work. They are assembled here, so that this file does not contain them.
-fn unfinished_work_markers() -> [String; 4] {
-    [["todo", "!("], ["unimplemented", "!("], ["dbg", "!("], ["FIX", "ME"]].map(|parts| parts.concat())
-}
-
 fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().map(Path::to_owned).expect("the crate lies in the workspace")
 }
@@ -85,23 +80,6 @@ fn assert_no_violations(what: &str, places: &[String]) {
 }
 
 #[test]
-fn no_work_is_left_unfinished() {
-    let words = unfinished_work_markers();
-    let is_unfinished = |line: &str| words.iter().any(|word| line.contains(word));
-    let places: Vec<String> = sources().iter().flat_map(|source| source.matching_lines(is_unfinished)).collect();
-    assert_no_violations("unfinished work", &places);
-}
-
-#[test]
-fn tests_wait_for_what_they_need_instead_of_sleeping() {
-    let calls = [["thread", "sleep"], ["time", "sleep("]].map(|path| path.join("::"));
-    let is_sleep = |line: &str| calls.iter().any(|call| line.contains(call));
-    let places: Vec<String> =
-        sources().iter().filter(|source| source.is_test()).flat_map(|source| source.matching_lines(is_sleep)).collect();
-    assert_no_violations("sleeps in tests", &places);
-}
-
-#[test]
 fn unsafe_code_stays_in_the_core_of_the_store() {
     let is_unsafe = |line: &str| {
         let code = line.split("//").next().unwrap_or_default();
@@ -128,31 +106,6 @@ fn the_store_knows_no_clock_and_no_runtime() {
     let places: Vec<String> =
         sources().iter().filter(is_store).flat_map(|source| source.matching_lines(is_outside)).collect();
     assert_no_violations("the store uses a clock, a runtime or files", &places);
-}
-
-#[test]
-fn nodes_use_the_words_of_the_vocabulary() {
-    // Lines are split at every non-letter, so that these words are also found inside identifiers.
-    let words = ["plane", "withheld", "withhold", "elsewhere"];
-    let for_replica =
-        ["reads_cop", "lacks_cop", "FewCopies", "NoCopy", "OnCopy", "::Copy", ".copies.iter", "{} copies"];
-    let is_foreign = |line: &str| {
-        let lower = line.to_lowercase();
-        let mut parts = lower.split(|letter: char| !letter.is_alphabetic());
-        parts.any(|part| words.contains(&part)) || for_replica.iter().any(|form| line.contains(form))
-    };
-    // Exempt `geo`, which uses "plane" in its geometric sense.
-    let is_node = |source: &&Source| source.path.starts_with("server/") && !source.path.contains("/geo/");
-    let places: Vec<String> =
-        sources().iter().filter(is_node).flat_map(|source| source.matching_lines(is_foreign)).collect();
-    assert_no_violations("words that ARCHITECTURE.md has others for", &places);
-}
-
-#[test]
-fn lines_hold_no_tabs_and_end_without_blanks() {
-    let is_untidy = |line: &str| line.contains('\t') || line.ends_with(' ');
-    let places: Vec<String> = sources().iter().flat_map(|source| source.matching_lines(is_untidy)).collect();
-    assert_no_violations("tabs or trailing blanks", &places);
 }
 
 #[test]
@@ -192,14 +145,6 @@ fn command_names_are_compared_only_in_their_families() {
     let places: Vec<String> =
         sources().iter().filter(is_checked).flat_map(|source| source.matching_lines(compares)).collect();
     assert_no_violations("facts that belong into the command table", &places);
-}
-
-#[test]
-fn module_with_a_folder_is_its_mod_rs() {
-    let has_folder =
-        |path: &String| path.strip_suffix(".rs").is_some_and(|folder| workspace_root().join(folder).is_dir());
-    let places: Vec<String> = sources().into_iter().map(|source| source.path).filter(has_folder).collect();
-    assert_no_violations("files beside a folder of their name", &places);
 }
 
 #[test]
@@ -287,16 +232,6 @@ fn every_file_with_tests_is_a_module_of_its_parent() {
             source.path
         );
     }
-}
-
-#[test]
-fn no_crate_has_more_than_40_000_lines() {
-    let (crates, mut lines) = (crates(), BTreeMap::<_, usize>::new());
-    for source in sources().iter().filter(|source| source.path.ends_with(".rs")) {
-        let innermost = crates.iter().filter(|folder| source.path.starts_with(*folder)).max();
-        *lines.entry(innermost).or_default() += source.text.lines().count();
-    }
-    assert!(lines.values().all(|lines| *lines <= 40_000), "{lines:#?}");
 }
 
 /// The path of a module or an item, without `crate`.

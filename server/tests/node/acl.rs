@@ -297,7 +297,7 @@ fn audit_log_lists_what_concerns_security() {
             break text;
         }
         assert!(Instant::now() < deadline, "{text}");
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     };
     let shown = text.lines().map(|line| {
         let event: HashMap<String, String> = serde_json::from_str(line).unwrap();

@@ -253,7 +253,7 @@ fn expired_keys_and_fields_are_removed_without_an_access() {
     let started = std::time::Instant::now();
     while call_for_integer(connection, "DBSIZE") != 0 {
         assert!(started.elapsed().as_secs() < 20, "expired keys stay");
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(1));
     }
 }
 

@@ -65,7 +65,7 @@ impl TlsNode {
         let deadline = Instant::now() + Duration::from_secs(20);
         while !self.node.log().contains(words) {
             assert!(Instant::now() < deadline, "the log does not say '{words}'\n{}", self.node.log());
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
     }
 }

@@ -61,7 +61,7 @@ fn disconnected_client_gets_no_element() {
     cluster.wait_for_blocked(1);
     drop(waits);
     while !cluster.nodes[1].node().blocked.is_empty() {
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(1));
     }
     let mut client = cluster.connect(0);
     client.send_all(&[&format!("RPUSH {key} v"), &format!("LLEN {key}")]);

@@ -65,8 +65,7 @@ impl FormedCluster {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while !is_so(self) {
             assert!(Instant::now() < deadline, "not in time: {what}; {}", self.describe_slot_counts());
-            thread::yield_now();
-            thread::park_timeout(Duration::from_millis(5));
+            thread::sleep(Duration::from_millis(5));
         }
     }
 

@@ -17,7 +17,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(250);
 fn publish_and_expect_message(cluster: &Cluster, line: &str, expected: &str, mut listener: Wire) {
     let mut publisher = cluster.connect(0);
     while !cluster.nodes[0].node().hub.broadcasts.has_peers() {
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
     publisher.query_line(line);
     listener.expect(expected);
@@ -54,7 +54,7 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
     let events = |settings: &mut Settings| settings.notify_events = EventClass::KEYEVENT | EventClass::STRING;
     let cluster = Cluster::start_with(2, events);
     while !cluster.nodes[1].node().hub.broadcasts.has_peers() {
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
     // A cluster client subscribes to keyspace events at every node, so each node sends it only its own events. A client
     // of the main port subscribes at one node, and must get the events of all nodes there.
@@ -95,7 +95,7 @@ fn wait_for_count(publisher: &mut Wire, line: &str, count: usize) {
     let began = Instant::now();
     while publisher.query_line(line) != format!(":{count}") {
         assert!(began.elapsed() < Duration::from_secs(20), "{line} never returns {count}");
-        std::thread::park_timeout(Duration::from_millis(10));
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

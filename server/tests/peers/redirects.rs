@@ -95,7 +95,7 @@ fn blocked_client_is_redirected_once_the_handoff_is_confirmed() {
     hand_off(&cluster);
     accept(&cluster);
     while !cluster.nodes[0].node().blocked.is_empty() {
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(1));
     }
 
     confirm(&cluster);

@@ -305,7 +305,7 @@ fn replica_hides_expired_keys() {
     redirecting.assert_reply("READONLY", "+OK\r\n");
     let deadline = std::time::Instant::now() + std::time::Duration::from_millis(31);
     while std::time::Instant::now() < deadline {
-        std::thread::yield_now();
+        std::thread::sleep(std::time::Duration::from_millis(1));
     }
     client.assert_reply(&format!("GET {key}"), "$-1\r\n");
     redirecting.assert_reply(&format!("GET {key}"), "$-1\r\n");

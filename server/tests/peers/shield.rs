@@ -27,7 +27,7 @@ fn one_client_of_the_cluster_loads_a_missing_key() {
     waits.send_all(&[&format!("GET {key}")]);
     waits_at_owner.send_all(&[&format!("GET {key}")]);
     while cluster.nodes[1].node().blocked.len() < 2 {
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
     loads.assert_reply(&format!("SET {key} v EX 1000"), "+OK\r\n");
     waits.expect("$1\r\nv\r\n");

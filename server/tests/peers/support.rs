@@ -119,7 +119,7 @@ impl Cluster {
     /// Waits until a command is blocked at a node.
     pub(crate) fn wait_for_blocked(&self, at: usize) {
         while self.nodes[at].node().blocked.is_empty() {
-            thread::yield_now();
+            thread::sleep(std::time::Duration::from_millis(1));
         }
     }
 

@@ -60,7 +60,7 @@ fn command_that_is_blocked_at_another_node_ends_when_it_is_denied() {
     let mut client = connect_as_app(&formed, 0);
     client.send_all(&[&format!("BLPOP {key} 0")]);
     while formed.nodes[1].node().blocked.is_empty() {
-        thread::yield_now();
+        thread::sleep(std::time::Duration::from_millis(1));
     }
     admin.assert_reply("ACL SETUSER app +get", "+OK\r\n");
     admin.assert_reply("ACL SETUSER app -blpop", "+OK\r\n");
