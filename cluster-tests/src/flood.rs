@@ -45,7 +45,6 @@ pub struct Flood {
 
 impl Flood {
     /// Starts `clients` clients per address. Half of their requests are SET and half GET, spread over all slots.
-    #[must_use]
     pub fn start(addrs: &[SocketAddr], clients: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let all = addrs.iter().flat_map(|&addr| (0..clients as u64).map(move |seed| (addr, seed)));

@@ -61,7 +61,6 @@ impl ClientResults {
     }
 
     /// The number of errors.
-    #[must_use]
     pub fn error_count(&self) -> u64 {
         self.errors.values().sum()
     }
@@ -101,13 +100,11 @@ pub struct Load {
 impl Load {
     /// Starts `clients` clients per address. Each has one command in flight: SET, GET, INCR, LPUSH, HSET, DEL in turn,
     /// on its own keys in all slots. It checks the values that it reads.
-    #[must_use]
     pub fn start(addrs: &[SocketAddr], clients: usize) -> Self {
         Self::start_with_key_prefix("", addrs, clients)
     }
 
     /// As [`Load::start`], with keys that differ from those of a load with another `name`.
-    #[must_use]
     pub fn start_with_key_prefix(name: &str, addrs: &[SocketAddr], clients: usize) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let progress = Arc::new(Progress::new(addrs.len() * clients));

@@ -79,7 +79,6 @@ impl WindowStats {
     }
 
     /// The latency that `percent` percent of the requests did not exceed.
-    #[must_use]
     pub fn percentile(&self, percent: f64) -> Duration {
         Duration::from_micros(self.latency_us.value_at_percentile(percent))
     }
@@ -132,7 +131,6 @@ impl OpenLoop {
     }
 
     /// The results since the last call.
-    #[must_use]
     pub fn take_window(&self) -> WindowStats {
         let mut sum = WindowStats::default();
         for window in &self.windows {
@@ -147,7 +145,6 @@ impl OpenLoop {
     }
 
     /// The number of requests so far.
-    #[must_use]
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
     }

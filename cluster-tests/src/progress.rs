@@ -19,7 +19,6 @@ pub struct Progress {
 
 impl Progress {
     /// Progress of this many clients.
-    #[must_use]
     pub fn new(clients: usize) -> Self {
         Self {
             done: AtomicU64::new(0),
@@ -45,7 +44,6 @@ impl Progress {
     }
 
     /// The number of steps so far.
-    #[must_use]
     pub fn steps_done(&self) -> u64 {
         self.done.load(Relaxed)
     }

@@ -64,19 +64,16 @@ impl Network {
     }
 
     /// A machine's address. This process reaches it through the bridge.
-    #[must_use]
     pub fn addr(&self, machine: usize) -> IpAddr {
         self.addrs[machine]
     }
 
     /// The address at which the machines reach this process.
-    #[must_use]
     pub fn test_process_addr(&self) -> IpAddr {
         self.host_addr(1)
     }
 
     /// An address of this network that no machine has.
-    #[must_use]
     pub fn unused_addr(&self) -> IpAddr {
         self.host_addr(250)
     }
@@ -153,7 +150,6 @@ impl Network {
 
     /// A command that runs `program` in a machine's namespace. It uses exec, so the child's process id is the
     /// program's.
-    #[must_use]
     pub fn command(&self, machine: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace_name(machine)]).arg(program);

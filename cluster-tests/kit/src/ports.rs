@@ -25,7 +25,6 @@ const CANDIDATE_PORTS: u16 = 480;
 ///
 /// # Panics
 /// If no port is free.
-#[must_use]
 pub fn find_free() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Simultaneous test processes start at different ports.

@@ -47,7 +47,6 @@ pub struct NodeProcess {
 ///
 /// # Panics
 /// If the binary does not exist. `cargo build` creates it.
-#[must_use]
 pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("TEST_NODE_BINARY") {
         return path.into();
@@ -63,7 +62,6 @@ impl NodeProcess {
     /// Starts a node that no other one will join, and waits until it accepts connections.
     ///
     /// The OS chooses all its ports, so the usual port offsets do not apply. Use `configured_addr` to find them.
-    #[must_use]
     pub fn start_standalone(arguments: &[&str]) -> Self {
         let mut node = Self::start_on(0, &arguments.iter().map(ToString::to_string).collect::<Vec<_>>());
         let mut port = None;
@@ -76,7 +74,6 @@ impl NodeProcess {
     }
 
     /// Opens a connection with redis-rs. A missing reply is an error after `TEST_TIMEOUT`.
-    #[must_use]
     pub fn connect(&self) -> redis::Connection {
         let client = redis::Client::open(format!("redis://{}/", self.addr)).expect("a well-formed address");
         let connection = client.get_connection().expect("the node accepts connections");
@@ -85,7 +82,6 @@ impl NodeProcess {
     }
 
     /// A new connection without a client library.
-    #[must_use]
     pub fn connect_raw(&self) -> Wire {
         Wire::connect(self.addr)
     }
@@ -95,7 +91,6 @@ impl NodeProcess {
     ///
     /// # Panics
     /// If the process cannot be started.
-    #[must_use]
     pub fn start(arguments: &[String]) -> Self {
         Self::start_on(ports::find_free(), arguments)
     }
@@ -104,7 +99,6 @@ impl NodeProcess {
     ///
     /// # Panics
     /// If the process cannot be started.
-    #[must_use]
     pub fn start_on(port: u16, arguments: &[String]) -> Self {
         Self::start_with(Command::new(binary()), SocketAddr::from((Ipv4Addr::LOCALHOST, port)), arguments)
     }
@@ -113,7 +107,6 @@ impl NodeProcess {
     ///
     /// # Panics
     /// If the process cannot be started.
-    #[must_use]
     pub fn start_with(command: Command, addr: SocketAddr, arguments: &[String]) -> Self {
         let dir = TempDir::with_prefix("rondache-").expect("the temporary directory is writable");
         Self { child: spawn(command, addr, arguments, dir.path()), addr, dir, program: binary() }
@@ -141,56 +134,47 @@ impl NodeProcess {
     }
 
     /// The file in which the node remembers its cluster across restarts.
-    #[must_use]
     pub fn cluster_file(&self) -> PathBuf {
         self.dir.path().join(format!("rondache-{}.cluster", self.port() + BUS_OFFSET))
     }
 
     /// The cluster's status as the node knows it. `Null` if it does not respond.
-    #[must_use]
     pub fn status(&self) -> serde_json::Value {
         self.admin_get("/cluster").ok().and_then(|(_, body)| serde_json::from_str(&body).ok()).unwrap_or_default()
     }
 
     /// The id of the node's cluster. `None`: it is in none yet.
-    #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
         self.status()["cluster_id"].as_str().filter(|id| !id.is_empty()).map(str::to_owned)
     }
 
     /// The address for clients.
-    #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
     /// The address for cluster clients.
-    #[must_use]
     pub fn redirect_addr(&self) -> SocketAddr {
         SocketAddr::new(self.addr.ip(), self.addr.port() + REDIRECT_OFFSET)
     }
 
     /// The address that a parameter such as `redirect-listen` names.
-    #[must_use]
     pub fn configured_addr(&self, parameter: &str) -> SocketAddr {
         let (_, addr): (String, String) = lines::call(&mut self.connect(), &format!("CONFIG GET {parameter}"));
         addr.parse().expect("one address")
     }
 
     /// The client port.
-    #[must_use]
     pub fn port(&self) -> u16 {
         self.addr.port()
     }
 
     /// The process's id.
-    #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
     /// The processor time of the process so far, user and system.
-    #[must_use]
     pub fn cpu_time(&self) -> Duration {
         cpu_time_of(self.child.id())
     }
@@ -322,13 +306,11 @@ impl NodeProcess {
     }
 
     /// The node's log so far.
-    #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.dir.path().join(LOG_FILE_NAME)).unwrap_or_default()).into_owned()
     }
 
     /// The last lines of the node's log.
-    #[must_use]
     pub fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<_> = log.lines().collect();
@@ -391,7 +373,6 @@ fn spawn(mut command: Command, addr: SocketAddr, arguments: &[String], dir: &Pat
 }
 
 /// The processor time of a process so far, user and system.
-#[must_use]
 pub fn cpu_time_of(pid: u32) -> Duration {
     /// `_SC_CLK_TCK` on every Linux system.
     const TICKS_PER_SECOND: u64 = 100;
@@ -415,7 +396,6 @@ impl ClusterProcess {
     ///
     /// # Panics
     /// If the nodes do not form a cluster in time.
-    #[must_use]
     pub fn start(count: usize, arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
         let mut cluster = Self { nodes: Vec::new(), arguments };
@@ -495,7 +475,6 @@ impl ClusterProcess {
     }
 
     /// The client addresses of the nodes with these indexes.
-    #[must_use]
     pub fn addrs(&self, nodes: &[usize]) -> Vec<SocketAddr> {
         nodes.iter().map(|&node| self.nodes[node].addr()).collect()
     }

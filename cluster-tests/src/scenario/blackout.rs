@@ -44,7 +44,6 @@ impl fmt::Display for Report {
 ///
 /// # Panics
 /// The nodes do not come to form one cluster.
-#[must_use]
 pub fn run() -> Report {
     let first = NodeProcess::start(&[]);
     let join = ["--join".to_owned(), first.addr().to_string()];

@@ -41,7 +41,6 @@ pub struct Plan {
 
 impl Plan {
     /// A change with `rate` requests per second, all of them writes.
-    #[must_use]
     pub fn new(change: Change, keys: u64, rate: u64) -> Self {
         let schedule =
             Schedule { rate, connections: 8, writes_percent: 100, prefix: "key".to_owned(), keys, value_len: 64 };

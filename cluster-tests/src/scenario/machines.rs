@@ -10,7 +10,6 @@ use crate::netns::Network;
 pub(super) const PORT: u16 = 6379;
 
 /// Starts a cluster with one node per machine, and additional arguments.
-#[must_use]
 pub fn start(network: &Network, machines: usize, further: &[&str]) -> Vec<NodeProcess> {
     let mut nodes: Vec<NodeProcess> = Vec::new();
     for machine in 0..machines {

@@ -89,7 +89,6 @@ pub struct Report {
 
 impl Report {
     /// Whether every client got exactly one element.
-    #[must_use]
     pub fn each_client_served_once(&self) -> bool {
         self.served == self.waited && self.twice.is_empty() && self.errors.is_empty() && self.left.is_empty()
     }

@@ -25,7 +25,6 @@ pub struct Call<'a> {
 impl<'a> Call<'a> {
     /// A call by a client that has selected `db`.
     #[inline]
-    #[must_use]
     pub fn new(index: u16, args: &'a dyn Arguments, db: usize) -> Self {
         let (spec, slot) = (command::spec(index), index);
         let mut call = Self { index, spec, slot, args, db };
@@ -39,13 +38,11 @@ impl<'a> Call<'a> {
     }
 
     /// The command table's entry for the subcommand, or for the command if it has none.
-    #[must_use]
     pub fn spec(&self) -> &'static CommandSpec {
         self.spec
     }
 
     /// The name, such as `get` or `config|set`.
-    #[must_use]
     pub fn name(&self) -> Cow<'static, str> {
         let name = command::spec(self.index).name;
         match std::ptr::eq(command::spec(self.index), self.spec) {
@@ -55,7 +52,6 @@ impl<'a> Call<'a> {
     }
 
     /// The command's index in the table, and its arguments.
-    #[must_use]
     pub fn command(&self) -> (u16, &'a dyn Arguments) {
         (self.index, self.args)
     }
@@ -78,7 +74,6 @@ pub enum Denial {
 
 impl Denial {
     /// The denied command, key, channel or database, for ACL LOG.
-    #[must_use]
     pub fn denied_name(self, call: &Call<'_>) -> String {
         match self {
             Self::Command => call.name().into_owned(),
@@ -92,7 +87,6 @@ impl Denial {
     }
 
     /// The error text for the client. It does not name the denied key or channel.
-    #[must_use]
     pub fn reason(self, user: &str, call: &Call<'_>) -> Cow<'static, str> {
         match self {
             Self::Command => self.detailed_reason(user, call).into(),
@@ -103,7 +97,6 @@ impl Denial {
     }
 
     /// The error text for EXEC, if the user has lost a permission since the commands were queued.
-    #[must_use]
     pub const fn reason_at_exec(self) -> &'static str {
         match self {
             Self::Command => "no permission to execute the command or subcommand",
@@ -114,7 +107,6 @@ impl Denial {
     }
 
     /// The reason including the denied key, channel or database, for ACL DRYRUN.
-    #[must_use]
     pub fn detailed_reason(self, user: &str, call: &Call<'_>) -> String {
         let object = self.denied_name(call);
         match self {

@@ -38,7 +38,6 @@ impl Reason {
         [Self::Auth, Self::Command, Self::Key, Self::Channel, Self::Database, Self::Certificate];
 
     /// The name in ACL LOG.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Auth => "auth",
@@ -51,7 +50,6 @@ impl Reason {
     }
 
     /// The name of this reason's counter in INFO.
-    #[must_use]
     pub const fn info_counter_name(self) -> &'static str {
         match self {
             Self::Auth => "acl_access_denied_auth",
@@ -88,7 +86,6 @@ pub enum Context {
 
 impl Context {
     /// The name in ACL LOG.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::TopLevel => "toplevel",
@@ -166,7 +163,6 @@ impl AclLog {
     }
 
     /// The latest entries.
-    #[must_use]
     pub fn newest(&self, count: usize) -> Vec<LogEntry> {
         self.inner.lock().entries.iter().take(count).cloned().collect()
     }

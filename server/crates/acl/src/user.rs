@@ -36,7 +36,6 @@ pub struct User {
 impl User {
     /// A new user, which may do nothing. With `all_channels` it may use all channels; `acl-pubsub-default` decides
     /// that.
-    #[must_use]
     pub fn new(name: &str, all_channels: bool) -> Self {
         Self {
             name: name.into(),
@@ -50,7 +49,6 @@ impl User {
     }
 
     /// A user that may do everything, without a password. The default user is created like this.
-    #[must_use]
     pub fn unrestricted(name: &str) -> Self {
         let mut user = Self::new(name, true);
         (user.is_on, user.accepts_any_password, user.root.all_keys) = (true, true, true);
@@ -59,37 +57,31 @@ impl User {
     }
 
     /// The name.
-    #[must_use]
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
 
     /// A number by which other nodes know the user. It follows from the name, and is never 0.
-    #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
     /// Whether clients can log in as this user.
-    #[must_use]
     pub fn is_on(&self) -> bool {
         self.is_on
     }
 
     /// Whether clients can log in without knowing a password.
-    #[must_use]
     pub fn allows_login_without_password(&self) -> bool {
         self.is_on && self.accepts_any_password
     }
 
     /// Whether the user may do everything. Then its calls need no check.
-    #[must_use]
     pub fn is_unrestricted(&self) -> bool {
         self.root.is_unrestricted() || self.selectors.iter().any(Selector::is_unrestricted)
     }
 
     /// Whether a client can log in with this password.
-    #[must_use]
     pub fn accepts(&self, password: &PasswordHash) -> bool {
         // Compare all hashes, so that the timing does not reveal which password matched.
         let fits = self.passwords.iter().fold(false, |fits, known| fits | known.constant_time_eq(password));
@@ -126,14 +118,12 @@ impl User {
 
     /// Whether one set of the user's permissions both allows this call and may read every key, as SORT's patterns
     /// require.
-    #[must_use]
     pub fn may_read_all_keys(&self, call: &Call<'_>) -> bool {
         let reads_all = |selector: &Selector| selector.check(call).is_ok() && selector.reads_all_keys();
         reads_all(&self.root) || self.selectors.iter().any(reads_all)
     }
 
     /// Whether the user may have a subscription to a channel or a pattern.
-    #[must_use]
     pub fn may_subscribe(&self, name: &[u8], is_pattern: bool) -> bool {
         self.root.allows_channel(name, is_pattern)
             || self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern))
@@ -146,13 +136,11 @@ pub struct PasswordHash([u8; 32]);
 
 impl PasswordHash {
     /// The hash of a password.
-    #[must_use]
     pub fn of(password: &[u8]) -> Self {
         Self(Sha256::digest(password).into())
     }
 
     /// Parses 64 lowercase hexadecimal digits.
-    #[must_use]
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let nibble = |digit: u8| match digit {
             b'0'..=b'9' => Some(digit - b'0'),
@@ -170,7 +158,6 @@ impl PasswordHash {
     }
 
     /// Compares two hashes in constant time.
-    #[must_use]
     pub fn constant_time_eq(&self, other: &Self) -> bool {
         constant_time_eq_32(&self.0, &other.0)
     }

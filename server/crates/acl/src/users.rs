@@ -71,25 +71,21 @@ impl Users {
 
     /// A counter that grows with every change of the users.
     #[inline]
-    #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
 
     /// The user of connections that have not logged in.
-    #[must_use]
     pub fn default_user(&self) -> &Arc<User> {
         &self.default
     }
 
     /// The user with this name.
-    #[must_use]
     pub fn get(&self, name: &str) -> Option<&Arc<User>> {
         self.by_name.get(name)
     }
 
     /// The user with this id.
-    #[must_use]
     pub fn by_id(&self, id: u64) -> Option<&Arc<User>> {
         self.iter().find(|user| user.id() == id)
     }
@@ -101,13 +97,11 @@ impl Users {
 
     /// Whether clients may do anything without a login. If not, the cluster needs a secret, or anyone could bypass the
     /// permissions by posing as a node.
-    #[must_use]
     pub fn allow_everything_without_login(&self) -> bool {
         self.default.allows_login_without_password() && self.default.is_unrestricted()
     }
 
     /// The user that a client logs in as. `None`: the name or the password is wrong, or the user is off.
-    #[must_use]
     pub fn log_in(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
         // Hash the password even for an unknown user, so that the timing does not reveal which users exist.
         let hash = PasswordHash::of(password);
@@ -192,7 +186,6 @@ pub fn validate_user_name(name: &[u8]) -> Result<&str, UsersError> {
 impl Users {
     /// The password of the default user as `requirepass` shows it: `#` and its hash. Empty if the user has no password,
     /// or has rules that `requirepass` cannot express.
-    #[must_use]
     pub fn requirepass_value(&self) -> String {
         match self.default.passwords.as_slice() {
             [only] if self.default_fits_requirepass() => format!("#{only}"),
@@ -201,7 +194,6 @@ impl Users {
     }
 
     /// Whether `text` is the only password of the default user.
-    #[must_use]
     pub fn is_default_user_password(&self, text: &str) -> bool {
         self.default.passwords == [PasswordHash::of(text.as_bytes())]
     }
@@ -244,7 +236,6 @@ impl Users {
 
     /// The value of the setting `user`: a line with name and rules for each user. Omits the default user if the setting
     /// `requirepass` describes that user completely.
-    #[must_use]
     pub fn to_config_lines(&self) -> String {
         let described = self.iter().filter(|user| &*user.name != DEFAULT_USER || !self.default_fits_requirepass());
         described.map(|user| format!("{} {}", user.name, rules::describe(user))).collect::<Vec<_>>().join("\n")

@@ -118,7 +118,6 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether the node could not be reached.
-    #[must_use]
     pub(crate) fn is_unreachable(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
     }

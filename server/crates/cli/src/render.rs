@@ -15,7 +15,6 @@ const BAR_LEN: usize = 20;
 const LINE_LEN_MAX: usize = 80;
 
 /// The whole report.
-#[must_use]
 pub fn status(status: &ClusterStatus, target: &Target) -> String {
     if status.is_searching_for_cluster() {
         return format!("{}\n", ClientError::NoCluster);
@@ -187,7 +186,6 @@ pub(crate) fn bar(share: f64) -> String {
 }
 
 /// A line that shows the progress of rebalancing. `None` if no slots are being moved.
-#[must_use]
 pub(crate) fn rebalancing_progress(moving: &Rebalancing) -> Option<String> {
     if moving.slots_left == 0 {
         return None;

@@ -110,7 +110,6 @@ pub enum ClientClass {
 
 impl ClientClass {
     /// The class with this name, ignoring case.
-    #[must_use]
     pub fn from_name(name: &[u8]) -> Option<Self> {
         const NAMES: [(&[u8], ClientClass); 6] = [
             (b"normal", ClientClass::Normal),
@@ -185,7 +184,6 @@ pub struct Clients {
 impl Clients {
     /// An empty registry. Its ids begin at a random number, so that those of different nodes do not meet. They stay
     /// below 2^53, which JavaScript and Lua can represent.
-    #[must_use]
     pub fn new(random: u64) -> Self {
         Self { next_id: AtomicU64::new(random >> 12), ..Self::default() }
     }
@@ -198,13 +196,11 @@ impl Clients {
     }
 
     /// Creates a client that CLIENT LIST does not show: another node, or the embedding service.
-    #[must_use]
     pub fn create_unregistered(&self, addr: SocketAddr, local_addr: SocketAddr, now_ms: u64) -> Arc<Client> {
         self.create(addr, local_addr, -1, now_ms)
     }
 
     /// Creates an unregistered `Client` for the client `id` of another node. `link` is the connection from that node.
-    #[must_use]
     pub fn of_other_node(id: u64, link: &Client) -> Arc<Client> {
         Self::with_id(id, link.addr, link.local_addr, -1, link.created_ms)
     }
@@ -248,13 +244,11 @@ impl Clients {
     }
 
     /// The connection with this id.
-    #[must_use]
     pub fn get(&self, id: u64) -> Option<Arc<Client>> {
         self.by_id.get(&id).map(|entry| entry.value().clone())
     }
 
     /// Every connection, by ascending id.
-    #[must_use]
     pub fn all(&self) -> Vec<Arc<Client>> {
         let mut all: Vec<_> = self.by_id.iter().map(|entry| entry.value().clone()).collect();
         all.sort_unstable_by_key(|client| client.id);
@@ -262,13 +256,11 @@ impl Clients {
     }
 
     /// The number of connections.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
     /// Whether there are no connections.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
@@ -350,7 +342,6 @@ impl Client {
     }
 
     /// The client's address and the node's, as users see them. For the Unix socket both are its path, as in Redis.
-    #[must_use]
     pub fn display_addrs(&self) -> (String, String) {
         match &self.facts().unix_socket {
             Some(path) => (format!("{path}:0"), format!("{path}:0")),
@@ -360,26 +351,22 @@ impl Client {
 
     /// Whether replies and messages are encoded in RESP3.
     #[inline]
-    #[must_use]
     pub fn is_resp3(&self) -> bool {
         self.is_resp3.load(Ordering::Relaxed)
     }
 
     /// Whether the node addresses that this client gets must be those of the TLS ports.
-    #[must_use]
     pub fn uses_tls(&self) -> bool {
         self.uses_tls.load(Ordering::Relaxed)
     }
 
     /// Whether the client has any subscriptions.
     #[inline]
-    #[must_use]
     pub fn is_subscribed(&self) -> bool {
         self.is_subscribed.load(Ordering::Relaxed)
     }
 
     /// The client's class.
-    #[must_use]
     pub fn class(&self) -> ClientClass {
         if self.is_subscribed() { ClientClass::PubSub } else { ClientClass::Normal }
     }
@@ -387,7 +374,6 @@ impl Client {
     /// The limit for bytes that wait to be sent. Subscribers, monitors and tracking clients get the `pubsub` limit,
     /// because nothing else bounds their messages. Other clients get the `normal` limit, which is off by default: their
     /// requests do not run while their socket is full.
-    #[must_use]
     pub fn output_limit<'a>(&self, limits: &'a OutputLimits) -> &'a OutputLimit {
         let is_sent_to = self.is_subscribed() || {
             let facts = self.facts();
@@ -397,7 +383,6 @@ impl Client {
     }
 
     /// The client's last command. `None`: it has sent none yet.
-    #[must_use]
     pub(crate) fn last_command(&self) -> Option<LastCommand> {
         LastCommand::unpack(self.last_command.load(Ordering::Relaxed))
     }

@@ -136,7 +136,6 @@ impl Mailbox {
     }
 
     /// Whether the connection has ended.
-    #[must_use]
     pub(crate) fn is_disconnected(&self) -> bool {
         self.inner.lock().has_connection_ended
     }
@@ -163,19 +162,16 @@ impl Mailbox {
     }
 
     /// Bytes that wait to be sent: messages, and data that the socket has not accepted yet.
-    #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::Relaxed) + self.unsent_bytes.load(Ordering::Relaxed)
     }
 
     /// The number of waiting messages.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.inner.lock().messages.len()
     }
 
     /// Whether no message waits.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -190,26 +186,22 @@ impl Mailbox {
 
     /// Whether a message or an order to close is waiting.
     #[inline]
-    #[must_use]
     pub fn has_pending(&self) -> bool {
         self.has_message_or_close.load(Ordering::Acquire)
     }
 
     /// Whether the connection must close.
-    #[must_use]
     pub fn is_closing(&self) -> bool {
         self.has_pending() && self.inner.lock().close.is_some()
     }
 
     /// Whether the connection must close because it was killed.
-    #[must_use]
     pub fn is_killed(&self) -> bool {
         self.has_pending() && self.inner.lock().close == Some(CloseReason::Killed)
     }
 
     /// Whether the connection will be woken: it has registered, and nothing has arrived since.
     #[inline]
-    #[must_use]
     pub fn has_waker(&self) -> bool {
         self.is_waker_registered.load(Ordering::Relaxed)
     }
@@ -232,7 +224,6 @@ impl Mailbox {
     }
 
     /// The number of messages since the connection began.
-    #[must_use]
     pub fn received_count(&self) -> u64 {
         self.inner.lock().received
     }

@@ -44,7 +44,6 @@ impl Pause {
     /// A cheap check for a pause that needs no clock. It stays `true` after expiry, until `remaining_ms` clears the
     /// pause.
     #[inline]
-    #[must_use]
     pub fn may_be_active(&self) -> bool {
         self.until_ms.load(Ordering::Relaxed) != 0
     }
@@ -64,7 +63,6 @@ impl Pause {
     }
 
     /// Whether the pause delays a command. `writes`: the command may write.
-    #[must_use]
     pub fn delays_command(&self, writes: bool, now_ms: u64) -> bool {
         self.may_be_active()
             && self.remaining_ms(now_ms).is_some()
@@ -73,7 +71,6 @@ impl Pause {
 
     /// Whether a pause forbids all changes to keys, including expiry and eviction.
     #[inline]
-    #[must_use]
     pub fn delays_writes(&self, now_ms: u64) -> bool {
         self.may_be_active() && self.remaining_ms(now_ms).is_some()
     }
@@ -99,7 +96,6 @@ impl Pause {
     }
 
     /// The number of connections with a delayed command.
-    #[must_use]
     pub fn paused_client_count(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }

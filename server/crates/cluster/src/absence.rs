@@ -20,13 +20,11 @@ pub struct AddressSurvey {
 
 impl AddressSurvey {
     /// Whether the member's process has ended, unless it has moved to another address.
-    #[must_use]
     pub fn has_ended(&self, member: &MemberInfo) -> bool {
         self.unused.contains(&member.addrs.bus)
     }
 
     /// Whether the member ran on the same machine as `me`, and has ended.
-    #[must_use]
     pub fn has_ended_beside(&self, member: &MemberInfo, me: &MemberInfo) -> bool {
         let ip = member.addrs.bus.ip();
         if member.addrs.bus == me.addrs.bus {
@@ -39,7 +37,6 @@ impl AddressSurvey {
 
     /// Whether the `absent` members were shut down, and are not the other side of a partition. Two sides that forget
     /// each other both trim their change lists, and deleted keys come back when they meet.
-    #[must_use]
     pub fn rules_out_partition(&self, absent: &[&MemberInfo], view: &View) -> bool {
         let Some(seeds) = &self.seeds else { return false };
         let live = view.bus_addrs_except(&[]);

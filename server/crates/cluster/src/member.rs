@@ -37,7 +37,6 @@ pub struct ClientAddrs {
 
 impl Addrs {
     /// The addresses for clients that use TLS, or for those that do not. `None`: the node has no such port.
-    #[must_use]
     pub fn for_clients(&self, uses_tls: bool) -> Option<ClientAddrs> {
         if uses_tls {
             return self.tls;
@@ -58,19 +57,16 @@ pub struct NamedAddr {
 
 impl NamedAddr {
     /// An address of the node with this host name.
-    #[must_use]
     pub fn new(addr: SocketAddr, hostname: Option<&str>) -> Self {
         Self { addr, hostname: hostname.map(str::to_owned) }
     }
 
     /// The host name, or else the IP address. An IPv6 address has no brackets, as clients expect.
-    #[must_use]
     pub fn host(&self) -> String {
         self.hostname.clone().unwrap_or_else(|| self.addr.ip().to_string())
     }
 
     /// The port.
-    #[must_use]
     pub fn port(&self) -> u16 {
         self.addr.port()
     }
@@ -152,7 +148,6 @@ impl MemberInfo {
     }
 
     /// Whether this node replaces `other`: it started later, with the same address, configured name or `dir`.
-    #[must_use]
     pub fn replaces(&self, other: &Self) -> bool {
         self.identity.generation > other.identity.generation
             && self.replacement_keys().any(|mine| other.replacement_keys().any(|its| its == mine))
@@ -165,7 +160,6 @@ pub struct NodeFilter(u64);
 
 impl NodeFilter {
     /// Returns the set with one more node. Ids are random, so their bytes serve as hashes.
-    #[must_use]
     pub fn with(self, id: NodeId) -> Self {
         Self(id.0.to_le_bytes()[..4].iter().fold(self.0, |bits, byte| bits | 1 << (byte % 64)))
     }
@@ -214,7 +208,6 @@ pub struct Member {
 
 impl Member {
     /// Whether the member can own and replicate slots.
-    #[must_use]
     pub fn may_serve(&self) -> bool {
         matches!(self.health, Health::Alive | Health::Suspect)
     }
@@ -231,13 +224,11 @@ pub struct View {
 
 impl View {
     /// The member with this identity. `None` also if the view has another run (generation) of that node.
-    #[must_use]
     pub fn get(&self, identity: &Identity) -> Option<&Member> {
         self.members.get(&identity.id).filter(|member| member.info.identity == *identity)
     }
 
     /// Whether this run (generation) of the node is alive or only suspected.
-    #[must_use]
     pub fn is_alive(&self, identity: &Identity) -> bool {
         self.get(identity).is_some_and(Member::may_serve)
     }
@@ -248,14 +239,12 @@ impl View {
     }
 
     /// The bus addresses of the live members, except `left_out`.
-    #[must_use]
     pub fn bus_addrs_except(&self, left_out: &[Identity]) -> Vec<SocketAddr> {
         let members = self.live().map(|member| &member.info).filter(|info| !left_out.contains(&info.identity));
         members.map(|info| info.addrs.bus).collect()
     }
 
     /// The oldest live member. It publishes the placement.
-    #[must_use]
     pub fn oldest(&self) -> Option<&Member> {
         self.live().min_by_key(|member| member.info.identity)
     }
@@ -293,7 +282,6 @@ impl View {
 
     /// How many members count for a quorum: the live ones, and the dead ones that have neither left nor were replaced.
     /// Dead members that share an address, configured name or `dir` count as one.
-    #[must_use]
     pub fn quorum_population(&self) -> usize {
         let mut replacement_keys = HashSet::new();
         let is_missing = |(_, standing): &(&Member, Standing)| matches!(standing, Standing::Missing | Standing::Ended);
@@ -308,20 +296,17 @@ impl View {
 
     /// Whether more than half of the counted members are alive. Looks at every member, so callers on a hot path keep
     /// the result.
-    #[must_use]
     pub fn has_quorum(&self) -> bool {
         self.live().count() * 2 > self.quorum_population()
     }
 
     /// Whether the whole cluster stops: all live members are leaving. Without a quorum, unreachable members may still be
     /// serving, so the live ones only leave.
-    #[must_use]
     pub fn has_begun_to_stop(&self) -> bool {
         self.live().all(|member| member.info.is_leaving) && !self.is_cut_off()
     }
 
     /// Whether there is no quorum, and unreachable members may still be serving.
-    #[must_use]
     pub fn is_cut_off(&self) -> bool {
         !self.has_quorum() && self.standings().any(|(_, standing)| standing == Standing::Missing)
     }

@@ -29,7 +29,6 @@ pub(crate) const NODES_MAX: usize = u16::MAX as usize;
 const SLOT_SHIFT: u32 = u64::BITS - SLOTS.ilog2();
 
 /// The position of a slot.
-#[must_use]
 pub(crate) fn position_of(slot: u16) -> u64 {
     u64::from(slot) << SLOT_SHIFT
 }
@@ -54,7 +53,6 @@ impl Ring {
     ///
     /// A node's points depend only on its id, its weight and, if the ring would be too large, on the sum of the
     /// weights. If two nodes have a point at the same position, the first in the list is preferred.
-    #[must_use]
     pub(crate) fn new(nodes: &[(NodeId, u32)]) -> Self {
         let nodes = nodes.get(..NODES_MAX).unwrap_or(nodes);
         let wanted: u64 = nodes.iter().map(|(_, weight)| point_count(*weight)).sum();
@@ -71,14 +69,12 @@ impl Ring {
     }
 
     /// All points, clockwise from position 0.
-    #[must_use]
     pub(crate) fn points(&self) -> &[Point] {
         &self.points
     }
 }
 
 /// The index of the first point at or after `position`. Returns `points.len()` if all points are before it.
-#[must_use]
 pub(crate) fn first_point_at_or_after(points: &[Point], position: u64) -> usize {
     points.partition_point(|point| point.position < position)
 }

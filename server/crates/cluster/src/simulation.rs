@@ -18,7 +18,6 @@ use crate::{
 };
 
 /// A member's description of itself, with addresses that follow from its id.
-#[must_use]
 pub fn info(id: u128, generation: u64) -> MemberInfo {
     let ip = Ipv4Addr::from_bits(0x0a00_0000 + id as u32);
     let addr = |port| SocketAddr::from((ip, port));

@@ -179,7 +179,6 @@ impl Default for ClusterSettings {
 impl ClusterSettings {
     /// How long owners remember write ids, so that a retry does not run twice. It must exceed the sum of two times: how
     /// long an entry node may retry a request, and how long it takes to detect the owner's death.
-    #[must_use]
     pub fn write_id_retention(&self, now_boot_ms: u64) -> Retention {
         Retention { now_boot_ms, kept_ms: 2 * self.request_deadline_ms + 2 * FAILURE_DETECTION_MAX_MS }
     }
@@ -205,7 +204,6 @@ impl ClusterSettings {
 impl Settings {
     /// Whether only clients on this machine may connect: `protected-mode` is on, and the default user needs no
     /// password. The cluster's settings do not matter here.
-    #[must_use]
     pub fn is_protected_mode_active(&self) -> bool {
         self.protected_mode && self.users.default_user().allows_login_without_password()
     }
@@ -230,7 +228,6 @@ impl Settings {
     }
 
     /// The name for humans: `node-name`, or else the host's name with the main port.
-    #[must_use]
     pub fn node_name(&self) -> String {
         if !self.cluster.node_name.is_empty() {
             return self.cluster.node_name.clone();
@@ -243,7 +240,6 @@ impl Settings {
 
     /// Chooses from `addrs`, all addresses of this node, the one that a client can reach. `local` is the IP address
     /// that the client has connected to.
-    #[must_use]
     pub fn addr_reachable_by_client(&self, addrs: &[SocketAddr], local: IpAddr) -> SocketAddr {
         let listens =
             |addr: &&SocketAddr| addr.ip() == local || addr.ip().is_unspecified() && addr.is_ipv4() == local.is_ipv4();
@@ -257,7 +253,6 @@ impl Settings {
 
     /// The address to advertise for the listening address `addr`. It uses the advertised IP that was found at startup.
     /// If none was found, an unspecified address becomes loopback.
-    #[must_use]
     pub fn advertised_addr(&self, addr: SocketAddr) -> SocketAddr {
         let is_named = !self.cluster.advertise.is_empty();
         if let Some(ip) = self.cluster.advertised_ip.filter(|_| is_named || addr.ip().is_unspecified()) {
@@ -267,7 +262,6 @@ impl Settings {
     }
 
     /// The host in `advertise`, unless it is an IP address.
-    #[must_use]
     pub fn advertised_hostname(&self) -> Option<&str> {
         Some(self.cluster.advertise.as_str()).filter(|host| !host.is_empty() && host.parse::<IpAddr>().is_err())
     }

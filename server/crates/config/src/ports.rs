@@ -87,14 +87,12 @@ impl ClientPorts {
 
 impl Settings {
     /// The addresses for clients without TLS.
-    #[must_use]
     pub fn plain_ports(&self) -> ClientPorts {
         let main = if self.has_plain_port { self.listen.clone() } else { Vec::new() };
         ClientPorts::new(main, &self.cluster.redirect_listen, &self.cluster.replica_listen)
     }
 
     /// The addresses for clients with TLS.
-    #[must_use]
     pub fn tls_ports(&self) -> ClientPorts {
         let main = match self.tls.port {
             _ if !self.tls.listen.is_empty() => self.tls.listen.clone(),
@@ -105,32 +103,27 @@ impl Settings {
     }
 
     /// The addresses for clients that use TLS, or for those that do not.
-    #[must_use]
     pub fn client_ports(&self, uses_tls: bool) -> ClientPorts {
         if uses_tls { self.tls_ports() } else { self.plain_ports() }
     }
 
     /// The main port: the one without TLS, if there is one. The ports for nodes and operators are derived from it.
-    #[must_use]
     pub fn main_addrs(&self) -> Vec<SocketAddr> {
         if self.has_plain_port { self.listen.clone() } else { self.tls_ports().main }
     }
 
     /// The addresses for other nodes: connections, and gossip datagrams.
-    #[must_use]
     pub fn bus_addrs(&self) -> Vec<SocketAddr> {
         configured_or_derived_addrs(&self.cluster.bus_listen, &self.main_addrs(), BUS_OFFSET)
     }
 
     /// The addresses for clients of Sentinel. They use TLS if the node has any port with TLS.
-    #[must_use]
     pub fn sentinel_addrs(&self) -> Vec<SocketAddr> {
         let (main, port) = (self.client_ports(!self.tls_ports().main.is_empty()).main, self.cluster.sentinel_port);
         main.iter().filter(|_| port != 0).map(|addr| SocketAddr::new(addr.ip(), port)).collect()
     }
 
     /// The addresses of the admin HTTP server.
-    #[must_use]
     pub fn admin_addrs(&self) -> Vec<SocketAddr> {
         configured_or_derived_addrs(&self.cluster.admin_listen, &self.main_addrs(), ADMIN_OFFSET)
     }

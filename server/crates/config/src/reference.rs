@@ -30,7 +30,6 @@ them concerns security.
 ";
 
 /// The whole page.
-#[must_use]
 pub(crate) fn markdown() -> String {
     let defaults = Settings::default();
     let mut page = PAGE_INTRO.to_owned();

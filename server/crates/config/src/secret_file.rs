@@ -40,13 +40,11 @@ impl SecretFile {
     }
 
     /// Where the file is; empty: there is none.
-    #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
     /// The secret.
-    #[must_use]
     pub fn secret(&self) -> &str {
         &self.secret
     }
@@ -57,7 +55,6 @@ impl SecretFile {
     }
 
     /// Whether `secret` is a line of the file.
-    #[must_use]
     pub(crate) fn contains_secret(&self, secret: &str) -> bool {
         self.secret.lines().any(|line| line == secret)
     }

@@ -69,13 +69,11 @@ impl EvictionPolicy {
     ];
 
     /// The name, as `maxmemory-policy` has it.
-    #[must_use]
     pub fn name(self) -> &'static str {
         Self::ALL_WITH_NAMES.iter().find(|(policy, _)| *policy == self).map_or("", |(_, name)| name)
     }
 
     /// Whether the policy uses the frequency of accesses.
-    #[must_use]
     pub(crate) fn is_lfu(self) -> bool {
         matches!(self, Self::AllKeysLfu | Self::VolatileLfu)
     }
@@ -301,7 +299,6 @@ pub struct RedisCompat {
 
 impl RedisCompat {
     /// Whether `rename-command` names the command. For a name such as `config|set` its container counts.
-    #[must_use]
     pub fn has_renamed(&self, name: &str) -> bool {
         let container = name.split_once('|').map_or(name, |(container, _)| container);
         self.renamed.iter().any(|(index, _)| command::spec(*index).name == container)
@@ -360,7 +357,6 @@ impl Settings {
     }
 
     /// The memory limit of all clients' buffers, in bytes. 0: no limit.
-    #[must_use]
     pub fn client_buffers_bytes_max(&self) -> u64 {
         /// The floor of `maxmemory-clients`. With less, no client could even connect to raise the limit again.
         const CLIENT_BUFFERS_BYTES_MIN: u64 = 128 * 1024;
@@ -391,7 +387,6 @@ impl Settings {
     }
 
     /// What the store records for each access to a key, under the current eviction policy.
-    #[must_use]
     pub fn access_policy(&self) -> AccessPolicy {
         if self.maxmemory_policy.is_lfu() {
             AccessPolicy::Lfu { log_factor: self.lfu_log_factor, decay_minutes: self.lfu_decay_minutes }
@@ -413,7 +408,6 @@ pub struct CommandLogLimits {
 impl CommandLogLimits {
     /// The threshold, or `u64::MAX` if the log is off.
     #[inline]
-    #[must_use]
     pub fn effective_threshold(self) -> u64 {
         u64::try_from(self.threshold).unwrap_or(u64::MAX)
     }
@@ -522,7 +516,6 @@ pub struct SettingsView {
 
 impl SettingsCell {
     /// A cell that holds `settings`.
-    #[must_use]
     pub fn new(settings: Settings) -> Self {
         Self { version: AtomicU64::new(0), current: Mutex::new(Arc::new(settings)), listeners: Mutex::default() }
     }
@@ -535,13 +528,11 @@ impl SettingsCell {
     }
 
     /// The settings in force.
-    #[must_use]
     pub fn load(&self) -> Arc<Settings> {
         self.current.lock().clone()
     }
 
     /// A snapshot that [`SettingsView::refresh`] updates cheaply.
-    #[must_use]
     pub fn view(&self) -> SettingsView {
         let current = self.current.lock();
         SettingsView { version: self.version.load(Ordering::Acquire), settings: current.clone() }

@@ -198,7 +198,6 @@ pub fn rules_as_text(rules: &Rules) -> impl Iterator<Item = (String, String)> {
 }
 
 /// Prints the options that differ from the defaults, each after a blank.
-#[must_use]
 pub fn show_options(options: &Options) -> String {
     let differing = RULE_OPTIONS.iter().filter(|field| (field.get)(options) != (field.get)(&Options::default()));
     differing.map(|field| format!(" {} {}", field.name, show_option_value(field, (field.get)(options)))).collect()
@@ -241,7 +240,6 @@ fn is_reserved(word: &str) -> bool {
 }
 
 /// Prints `ttl-jitter-keys`.
-#[must_use]
 pub fn show_jitter_keys(keys: &Rules) -> String {
     let words = |is_exempt| {
         let rules = keys.iter().filter(move |rule| (rule.options.jitter_percent == 0) == is_exempt);
@@ -282,7 +280,6 @@ fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
 }
 
 /// Formats a rule's prefix so that it parses back: `*` if it is empty, and `\xNN` for bytes that could be misread.
-#[must_use]
 pub fn show_prefix(prefix: &[u8]) -> String {
     if prefix.is_empty() {
         return "*".to_owned();

@@ -194,7 +194,6 @@ fn has_name_or_alias(parameter: &Parameter, name: &str) -> bool {
 /// The candidate most similar to `name`, if any is similar enough.
 ///
 /// A third of the letters may differ. Two swapped letters are always accepted.
-#[must_use]
 pub(crate) fn most_similar_name<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer names get no suggestion: they are unlikely to be typos, and their edit distance is expensive to compute.
     const NAME_LEN_MAX: usize = 64;
@@ -219,7 +218,6 @@ pub(crate) fn most_similar_name<'a>(name: &str, candidates: impl IntoIterator<It
 }
 
 /// Returns a "did you mean" suffix for an error message, or an empty string.
-#[must_use]
 pub fn did_you_mean_hint<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     most_similar_name(name, candidates).map_or_else(String::new, |near| format!(" (did you mean '{near}'?)"))
 }

@@ -115,14 +115,12 @@ impl Default for TlsSettings {
 
 impl Settings {
     /// Whether any port uses TLS, so that the node needs a certificate.
-    #[must_use]
     pub fn needs_certificate(&self) -> bool {
         self.tls.is_for_admin || !self.tls_ports().main.is_empty()
     }
 }
 
 /// Why rustls has refused a certificate, if signing it again helps. rustls has only debug names for these errors.
-#[must_use]
 pub fn refusal_cause(error: &str) -> Option<&'static str> {
     let causes = [
         ("UnsupportedCertVersion", "has X.509 version 1"),
@@ -135,7 +133,6 @@ pub fn refusal_cause(error: &str) -> Option<&'static str> {
 
 /// Advice that ends with a command, which signs the certificate in `file` again so that rustls accepts it. Without the
 /// file of an `authority` it is self-signed. Any `hosts` become its names. The command does not change `file`.
-#[must_use]
 pub fn signing_advice(file: &str, key: &str, authority: Option<&str>, hosts: &[&str]) -> String {
     let (file, key) = (shell_word(file), shell_word(key));
     let (note, signer) = match authority {
@@ -156,7 +153,6 @@ pub fn signing_advice(file: &str, key: &str, authority: Option<&str>, hosts: &[&
 }
 
 /// Quotes a setting's value for another program's command line, in sh, bash, zsh, fish or csh.
-#[must_use]
 pub fn shell_word(text: &str) -> String {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-=:,".contains(&byte));
     if is_plain {

@@ -73,7 +73,6 @@ pub struct OverdraftPermit(tokio::sync::OwnedMutexGuard<()>);
 
 impl OverdraftPermit {
     /// Whether another connection waits for this permit.
-    #[must_use]
     pub fn has_waiters(&self) -> bool {
         // The budget and this guard hold one reference each. Any further reference belongs to a waiter.
         Arc::strong_count(tokio::sync::OwnedMutexGuard::mutex(&self.0)) > 2
@@ -105,7 +104,6 @@ impl InFlightCharge {
     }
 
     /// The counted bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }

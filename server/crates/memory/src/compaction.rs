@@ -209,7 +209,6 @@ pub struct CompactionPolicy<'n> {
 
 impl<'n> CompactionPolicy<'n> {
     /// The policy of a node that does not compress yet.
-    #[must_use]
     pub fn new(memory: &'n Memory, store: &'n Store) -> Self {
         Self {
             memory,

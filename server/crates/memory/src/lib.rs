@@ -124,7 +124,6 @@ impl Memory {
     }
 
     /// The highest memory use at any tick so far, or the current use if that is higher.
-    #[must_use]
     pub fn peak_bytes(&self) -> u64 {
         let used_bytes = self.used_bytes();
         self.peak_bytes.fetch_max(used_bytes, Relaxed).max(used_bytes)
@@ -175,7 +174,6 @@ impl Memory {
 
     /// Whether `maxmemory` is set.
     #[inline]
-    #[must_use]
     pub fn is_limited(&self) -> bool {
         self.limit_bytes.load(Relaxed) != 0
     }
@@ -187,7 +185,6 @@ impl Memory {
 
     /// Whether a write may use more memory.
     #[inline]
-    #[must_use]
     pub fn has_room(&self) -> bool {
         let limit_bytes = self.limit_bytes.load(Relaxed);
         limit_bytes == 0 || self.key_bytes() <= limit_bytes
@@ -201,14 +198,12 @@ impl Memory {
 
     /// Whether there is no room, and [`Memory::make_room`] has failed. Lack of room alone is not enough: a node that
     /// can evict also exceeds its limit briefly.
-    #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.lacks_victims.load(Relaxed) && !self.has_room()
     }
 
     /// Whether the clients' buffers exceed `maxmemory-clients`.
     #[inline]
-    #[must_use]
     pub fn clients_exceed_limit(&self) -> bool {
         let bytes_max = self.client_bytes_max.load(Relaxed);
         bytes_max != 0 && self.client_bytes() > bytes_max
@@ -235,7 +230,6 @@ impl Memory {
 
     /// Whether keys must be evicted before the next write. `false` while flushed keys are being freed, because that
     /// will make room.
-    #[must_use]
     pub(crate) fn must_evict(&self) -> bool {
         !self.has_room() && !self.freeing.has_pending_keys()
     }

@@ -275,13 +275,11 @@ impl Memory {
     }
 
     /// The bytes that the node's threads have allocated, including buffers. Resident memory can be higher.
-    #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.current_usage().total
     }
 
     /// The memory of the clients' buffers in bytes.
-    #[must_use]
     pub(crate) fn client_bytes(&self) -> u64 {
         self.current_usage().clients
     }

@@ -144,19 +144,16 @@ static APPLICATIONS: &[Application] = &[
 
 impl Application {
     /// Returns the application that has sent a call which a cluster refuses.
-    #[must_use]
     pub fn of_refused_call(call: &Call<'_>) -> Option<&'static Self> {
         APPLICATIONS.iter().find(|it| it.evidence != Evidence::Risk && (it.signature)(call))
     }
 
     /// Returns the application that has sent a call which a cluster runs, if its later calls are at risk.
-    #[must_use]
     pub fn at_risk(call: &Call<'_>) -> Option<&'static Self> {
         APPLICATIONS.iter().find(|it| it.evidence == Evidence::Risk && (it.signature)(call))
     }
 
     /// Returns the application that has sent a call to learn whether it talks to a cluster.
-    #[must_use]
     pub fn of_probe(call: &Call<'_>) -> Option<&'static Self> {
         APPLICATIONS.iter().find(|it| it.evidence == Evidence::Probe && (it.signature)(call))
     }
@@ -180,7 +177,6 @@ impl Application {
     }
 
     /// Replaces the general advice in a refusal. The first sentence stays, because clients check it.
-    #[must_use]
     pub fn explain(&self, refusal: CommandError, whole_db: Option<usize>) -> CommandError {
         if self.evidence == Evidence::Probe {
             return refusal;
@@ -205,7 +201,6 @@ pub struct Call<'a> {
 
 impl<'a> Call<'a> {
     /// Any command. `library` is the client's `LIB-NAME`.
-    #[must_use]
     pub fn of_command(spec: &CommandSpec, args: &Args<'a>, library: &str) -> Self {
         if spec.flags.contains(Flags::RUNS_COMMANDS) {
             return Self::of_script(args);
@@ -224,7 +219,6 @@ impl<'a> Call<'a> {
     }
 
     /// EVAL, FCALL or one of their variants.
-    #[must_use]
     pub fn of_script(args: &Args<'a>) -> Self {
         let key_count = args.integer(2).ok().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
         let keys = 3..key_count.saturating_add(3).min(args.len());

@@ -211,7 +211,6 @@ fn default_user_key() -> ItemKey {
 
 impl Catalog {
     /// The empty catalog of a node that is in no cluster yet.
-    #[must_use]
     pub fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
         let (own, configured) = (catalog_items_in_settings(settings), explicitly_configured_items(settings));
         Self {
@@ -242,7 +241,6 @@ impl Catalog {
     }
 
     /// Whether the node has its cluster's catalog, and so knows whether clients need a password.
-    #[must_use]
     pub fn is_initialized(&self) -> bool {
         self.entries.contains_key(&default_user_key())
     }
@@ -261,7 +259,6 @@ impl Catalog {
     }
 
     /// The items that this node's configuration sets explicitly, each with a hash of its value.
-    #[must_use]
     pub fn configured_hashes(&self) -> &ConfiguredHashes {
         &self.configured
     }
@@ -383,7 +380,6 @@ impl Catalog {
     }
 
     /// Whether a change of this node's configuration has yet to take effect.
-    #[must_use]
     pub fn has_pending_config(&self) -> bool {
         let item = default_user_key();
         self.unagreed_config_items().next().is_some()
@@ -503,7 +499,6 @@ impl Catalog {
 
     /// A hash of the catalog. Nodes with equal digests are in sync. The versions of libraries and scripts are left out,
     /// because each node assigns its own.
-    #[must_use]
     pub fn digest(&self) -> u64 {
         let mut hash = Xxh3::new();
         for Change { item, value, version } in self.entries.values() {

@@ -51,7 +51,6 @@ impl ControlRequests {
 
     /// Whether the node was asked to leave.
     #[inline]
-    #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.is_leaving.load(Ordering::Acquire)
     }

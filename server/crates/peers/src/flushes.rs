@@ -33,7 +33,6 @@ impl RunningFlushes {
     }
 
     /// Whether a flush that deletes this key is under way.
-    #[must_use]
     pub fn cover(&self, db: usize, key: &[u8]) -> bool {
         let covers = |flush: Arc<Flush>| flush.db.is_none_or(|only| only == db) && key.starts_with(&flush.prefix);
         self.0.lock().iter().filter_map(Weak::upgrade).any(covers)

@@ -88,7 +88,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// A cluster of this node alone, which owns every slot. `started_ms` is its generation.
-    #[must_use]
     pub fn new(id: NodeId, started_ms: u64, settings: &Settings) -> Self {
         let mut catalog = Catalog::new(id, settings, started_ms);
         if settings.cluster.join.is_empty() {
@@ -113,7 +112,6 @@ impl Cluster {
     }
 
     /// The cluster's state as this node knows it.
-    #[must_use]
     pub fn status(&self, settings: &Settings) -> Arc<ClusterStatus> {
         self.status.latest().unwrap_or_else(|| Arc::new(self.standalone_status(settings)))
     }
@@ -136,7 +134,6 @@ impl Cluster {
 
     /// Whether this node may execute writes. `false` if it has no quorum and `partition-policy` is `majority`.
     #[inline]
-    #[must_use]
     pub fn may_write(&self) -> bool {
         !self.routing.refuses_writes()
     }
@@ -145,7 +142,6 @@ impl Cluster {
 /// The addresses of a node with these settings: the first address of each kind, as it is advertised. Without a cluster
 /// secret only nodes on the same machine can be members. A bus port that listens on all addresses is then advertised
 /// with the loopback address, unless an address to advertise is configured.
-#[must_use]
 pub fn own_addrs(settings: &Settings) -> Addrs {
     let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
     let first = |addrs: &[SocketAddr]| settings.advertised_addr(addrs.first().copied().unwrap_or(nowhere));

@@ -55,7 +55,6 @@ pub fn needed_changes(settings: &Settings) -> impl Iterator<Item = Problem> {
 }
 
 /// The value of `join` by which another node finds this one, after the [`needed_changes`].
-#[must_use]
 pub fn seed(settings: &Settings) -> String {
     let addrs = own_addrs(settings);
     match has_unusual_bus_port(settings) {

@@ -64,13 +64,11 @@ impl Problems {
     }
 
     /// Returns the counts of data losses since the node's start.
-    #[must_use]
     pub fn losses(&self) -> DataLossCounts {
         *self.losses.lock()
     }
 
     /// The problems that have not ended.
-    #[must_use]
     pub fn list(&self) -> Vec<Problem> {
         let (all, now) = (self.present.lock(), Instant::now());
         let present = all.iter().filter(|(_, (_, until))| *until > now);

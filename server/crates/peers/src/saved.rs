@@ -75,7 +75,6 @@ pub enum ClusterFileError {
 }
 
 /// The file name for a node with that bus port.
-#[must_use]
 pub fn file_name(bus_port: u16) -> PathBuf {
     PathBuf::from(format!("rondache-{bus_port}.cluster"))
 }

@@ -12,7 +12,6 @@ pub type MemberWithAddr<'s> = (&'s MemberStatus, NamedAddr);
 ///
 /// The master is the owner of the first whole database, or else of slot 0. As soon as that owner is dead or leaving, a
 /// replica or another member takes its place, because any node serves all keys.
-#[must_use]
 pub fn usable_members_master_first<'s>(status: &'s ClusterStatus, settings: &Settings) -> Vec<MemberWithAddr<'s>> {
     let awaits_former_members = !status.has_majority && status.ranges.iter().all(|range| range.owner.is_none());
     if status.is_searching_for_cluster() || awaits_former_members || is_cut_off(status, settings) {
@@ -32,7 +31,6 @@ pub fn usable_members_master_first<'s>(status: &'s ClusterStatus, settings: &Set
 }
 
 /// How many members a failover needs.
-#[must_use]
 pub fn quorum(status: &ClusterStatus, settings: &Settings) -> usize {
     match settings.cluster.partition_policy {
         PartitionPolicy::Available => 1,

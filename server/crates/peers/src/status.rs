@@ -44,7 +44,6 @@ impl StatusCell {
 
     /// Whether cluster clients may get the slot map of `status`. They keep a map, and fail on its gaps. Lasting gaps
     /// are shown all the same, so that clients can use the other slots.
-    #[must_use]
     pub fn is_fit_for_clients(&self, status: &ClusterStatus, now: Instant) -> bool {
         let mapped = mapped_slot_count(status);
         let is_lasting = |(count, since): (u32, Instant)| count == mapped && now >= since + LASTING_GAP_AGE;
@@ -52,7 +51,6 @@ impl StatusCell {
     }
 
     /// The latest snapshot.
-    #[must_use]
     pub fn latest(&self) -> Option<Arc<ClusterStatus>> {
         self.latest.read().clone()
     }
@@ -70,7 +68,6 @@ fn mapped_slot_count(status: &ClusterStatus) -> u32 {
 /// Updates the snapshot's owners from the current routes. A slot without a current owner keeps the one in the snapshot.
 ///
 /// A client that got `MOVED` and then asks for the slots must see the new owner.
-#[must_use]
 pub fn with_current_owners(snapshot: Arc<ClusterStatus>, routing: &Routing) -> Arc<ClusterStatus> {
     if !routing.is_clustered() {
         return snapshot;

@@ -64,7 +64,6 @@ impl Arguments for Args<'_> {
 impl<'a> Args<'a> {
     /// The arguments at `ranges` in `buf`.
     #[inline]
-    #[must_use]
     pub const fn new(buf: &'a [u8], ranges: &'a [ArgRange]) -> Self {
         Self { buf, ranges, long: None }
     }
@@ -77,14 +76,12 @@ impl<'a> Args<'a> {
 
     /// The number of arguments, including the name.
     #[inline]
-    #[must_use]
     pub const fn len(&self) -> usize {
         self.ranges.len()
     }
 
     /// The argument at `index`. Empty if there is none, which a handler rarely sees because the arity was checked.
     #[inline]
-    #[must_use]
     pub fn get(&self, index: usize) -> &'a [u8] {
         self.ranges.get(index).map_or(&[], |range| self.bytes_in_range(*range))
     }
@@ -119,7 +116,6 @@ impl<'a> Args<'a> {
     }
 
     /// Whether the argument at `index` is `word`, in any case.
-    #[must_use]
     pub fn is(&self, index: usize, word: &str) -> bool {
         self.get(index).eq_ignore_ascii_case(word.as_bytes())
     }
@@ -177,7 +173,6 @@ impl<'a> Args<'a> {
     }
 
     /// Copies the arguments into one buffer.
-    #[must_use]
     pub fn to_owned_args(self) -> OwnedArgs {
         let mut buf = Vec::with_capacity(self.from(0).map(<[u8]>::len).sum());
         let ranges = self
@@ -215,13 +210,11 @@ impl OwnedArgs {
     }
 
     /// The arguments in the form that handlers take.
-    #[must_use]
     pub fn as_args(&self) -> Args<'_> {
         Args::new(&self.buf, &self.ranges)
     }
 
     /// Heap bytes held.
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         self.buf.len() + size_of_val(&*self.ranges)
     }

@@ -72,7 +72,6 @@ impl CommandError {
     }
 
     /// The first word of the text, by which clients distinguish errors.
-    #[must_use]
     pub fn code(&self) -> Cow<'static, str> {
         match self {
             Self::WrongType(_) => Cow::Borrowed("WRONGTYPE"),

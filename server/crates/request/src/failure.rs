@@ -63,7 +63,6 @@ pub enum ForwardFailure {
 
 impl ForwardFailure {
     /// Whether the same request may be sent again without being executed twice.
-    #[must_use]
     #[cfg(any(test, feature = "testing"))]
     pub fn is_retryable(self) -> bool {
         matches!(

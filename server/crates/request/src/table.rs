@@ -23,7 +23,6 @@ pub struct LastCommand {
 
 impl LastCommand {
     /// The command of a call. `index` is its index in the command table.
-    #[must_use]
     pub fn of(index: u16, args: &(impl Arguments + ?Sized)) -> Self {
         let subcommand = command::spec(index).subcommand(args.get(1)).map(|(subcommand, _)| subcommand as u16);
         Self { index, subcommand }
@@ -41,7 +40,6 @@ impl LastCommand {
     }
 
     /// The name for CLIENT LIST, such as `get` or `client|list`.
-    #[must_use]
     pub fn name(self) -> String {
         let spec = command::spec(self.index);
         match self.subcommand.and_then(|subcommand| spec.subcommands.get(usize::from(subcommand))) {

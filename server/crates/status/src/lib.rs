@@ -117,7 +117,6 @@ pub enum MemberState {
 
 impl MemberState {
     /// The name of the state.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Joining => "joining",
@@ -130,7 +129,6 @@ impl MemberState {
     }
 
     /// Whether the member is gone.
-    #[must_use]
     pub fn is_gone(self) -> bool {
         matches!(self, Self::Dead | Self::Left)
     }
@@ -186,7 +184,6 @@ pub struct MemberStatus {
 
 impl MemberStatus {
     /// One of the member's addresses, with its host name.
-    #[must_use]
     pub fn named(&self, addr: std::net::SocketAddr) -> NamedAddr {
         NamedAddr::new(addr, self.hostname.as_deref())
     }
@@ -216,7 +213,6 @@ pub struct SlotRange {
 
 impl SlotRange {
     /// How many slots.
-    #[must_use]
     pub fn len(&self) -> u32 {
         u32::from(self.last) - u32::from(self.first) + 1
     }
@@ -254,13 +250,11 @@ pub struct Rebalancing {
 
 impl Rebalancing {
     /// Estimated seconds until the rebalancing is complete. `None`: nothing is moving, or the speed is unknown.
-    #[must_use]
     pub fn seconds_left(&self) -> Option<u64> {
         (self.slots_left > 0).then(|| self.bytes_left.checked_div(self.bytes_per_s)).flatten()
     }
 
     /// The completed share, from 0 to 1. It is 1 if nothing is moving.
-    #[must_use]
     pub fn share_done(&self) -> f64 {
         let all = f64::from(self.slots_left) + f64::from(self.slots_done);
         if self.slots_left == 0 { 1.0 } else { f64::from(self.slots_done) / all }
@@ -293,7 +287,6 @@ pub struct LinkStatus {
 
 impl ClusterStatus {
     /// A cluster of one node.
-    #[must_use]
     pub fn standalone(identity: &Identity, name: String, addrs: Addrs, cluster_name: String) -> Self {
         let slots = u32::from(SLOTS);
         let myself = MemberStatus {
@@ -350,7 +343,6 @@ impl ClusterStatus {
     }
 
     /// Whether the node is still looking for its cluster. It then shows itself as a cluster of one.
-    #[must_use]
     pub fn is_searching_for_cluster(&self) -> bool {
         self.cluster_id.is_empty() && !self.is_warm
     }
@@ -361,14 +353,12 @@ impl ClusterStatus {
     }
 
     /// Identifies a member for `rondache forget`: by its name, or by its address if another member has the same name.
-    #[must_use]
     pub fn unique_name(&self, member: &MemberStatus) -> String {
         let is_shared = self.known_members().any(|(_, other)| other.name == member.name && other.addrs != member.addrs);
         if is_shared { member.addrs.client.to_string() } else { member.name.clone() }
     }
 
     /// The member that made this snapshot.
-    #[must_use]
     pub fn me(&self) -> Option<&MemberStatus> {
         self.members.get(usize::from(self.myself))
     }
@@ -380,20 +370,17 @@ impl ClusterStatus {
     }
 
     /// The member with that index.
-    #[must_use]
     pub fn member(&self, place: u16) -> Option<&MemberStatus> {
         self.members.get(usize::from(place))
     }
 
     /// The index of the member with this id of 40 hex digits.
-    #[must_use]
     pub fn member_index_of(&self, id: &str) -> Option<u16> {
         let found = self.members.iter().position(|member| member.id.eq_ignore_ascii_case(id))?;
         u16::try_from(found).ok()
     }
 
     /// Slots whose owner is not dead.
-    #[must_use]
     pub fn slots_served(&self) -> u32 {
         let is_served = |range: &&SlotRange| {
             range.owner.and_then(|owner| self.member(owner)).is_some_and(|owner| !owner.state.is_gone())
@@ -402,7 +389,6 @@ impl ClusterStatus {
     }
 
     /// The number of slots with too few live replicas. The target is `replicas`, capped by the number of other members.
-    #[must_use]
     pub fn slots_short_of_replicas(&self) -> u32 {
         let is_live = |place: &&u16| self.member(**place).is_some_and(|member| !member.state.is_gone());
         let holders = self.members.iter().filter(|member| member.state != MemberState::Left && member.weight > 0);
@@ -415,7 +401,6 @@ impl ClusterStatus {
     /// things: this node has no quorum, and some slots have started empty or will do so. Slots are expected to start
     /// empty if more members are dead than a slot has replicas. So the result is `false` for the survivor of two nodes,
     /// which has all keys as their replica.
-    #[must_use]
     pub fn may_be_cut_off_from_keys(&self, losses: DataLossCounts) -> bool {
         let dead = self.members.iter().filter(|member| member.state == MemberState::Dead).count();
         !self.has_majority && (dead > self.replicas || self.takeovers.cold + losses.of(DataLossKind::EmptySlots) > 0)
@@ -423,7 +408,6 @@ impl ClusterStatus {
 
     /// Why no further node should be stopped now. `None`: there is a quorum, all live members are active, and every
     /// slot has its planned owner and replicas.
-    #[must_use]
     pub fn unhealthy_reason(&self) -> Option<String> {
         let (short, unserved) = (self.slots_short_of_replicas(), u32::from(SLOTS) - self.slots_served());
         let changing =

@@ -47,7 +47,6 @@ impl Flushed {
     }
 
     /// Whether there are many keys, or a large collection.
-    #[must_use]
     pub fn is_slow_to_free(&self) -> bool {
         let has_large = |db: &Db| {
             let (mut next, mut is_found) = (Some(0), false);
@@ -62,7 +61,6 @@ impl Flushed {
     }
 
     /// The number of keys to free.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.databases.iter().map(|db| db.table.len()).sum::<usize>() + self.entries.len()
     }
@@ -80,7 +78,6 @@ impl Flushed {
     }
 
     /// Whether nothing was removed.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -101,7 +98,6 @@ pub struct DbSize {
 
 impl DbSize {
     /// All keys, those with a deadline, and the hashes that have fields with a deadline.
-    #[must_use]
     pub fn key_counts(self) -> [u64; 3] {
         [self.keys, self.volatile, self.hashes_with_field_deadlines].map(|count| count as u64)
     }

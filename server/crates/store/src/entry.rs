@@ -219,7 +219,6 @@ impl EntryBox {
 
     /// Overwrites the collection that is serialised in this entry. If `form` does not fit, returns a replacement entry.
     #[inline]
-    #[must_use]
     pub(crate) fn rewrite_flat_collection(&mut self, form: &mut FlatForm) -> Option<Self> {
         let (view, shape) = (self.as_ref(), Some(form.shape));
         let (flags, old_len, has_same_shape) = (view.flags(), view.embedded_len(), view.shape() == shape);
@@ -387,7 +386,6 @@ impl EntryBox {
 
     /// Overwrites a split or shared string in place. Returns `false` for any other value, if the lengths differ, or if
     /// a reply still uses the string.
-    #[must_use]
     pub(crate) fn overwrite(&mut self, bytes: &[u8]) -> bool {
         let view = self.as_ref();
         match view.kind() {
@@ -424,7 +422,6 @@ impl EntryBox {
 
     /// Changes an embedded string's length in place. Returns `false` if the block's size class does not allow it. New
     /// bytes are zero.
-    #[must_use]
     pub(crate) fn resize_embedded(&mut self, len: usize) -> bool {
         let view = self.as_ref();
         if view.flags() & KIND_MASK != KIND_EMBEDDED || view.shape().is_some() || len > EMBEDDED_LEN_MAX {
@@ -448,7 +445,6 @@ impl EntryBox {
     }
 
     /// Changes the deadline in place. Returns `false` if a deadline would be added or removed, which needs a new block.
-    #[must_use]
     pub(crate) fn set_deadline_in_place(&mut self, deadline_ms: Option<u64>) -> bool {
         match (self.as_ref().flags() & HAS_DEADLINE != 0, deadline_ms) {
             (false, None) => true,
@@ -668,7 +664,6 @@ impl<'a> EntryRef<'a> {
 
     /// The key.
     #[inline]
-    #[must_use]
     pub fn key(self) -> &'a [u8] {
         let flags = self.flags();
         // SAFETY: the key of this length follows the payload (see the module's drawing).
@@ -685,7 +680,6 @@ impl<'a> EntryRef<'a> {
 
     /// The value.
     #[inline]
-    #[must_use]
     pub fn value(self) -> Value<'a> {
         match self.shape() {
             None => self.stored_representation(),
@@ -715,7 +709,6 @@ impl<'a> EntryRef<'a> {
 
     /// When the key expires (Unix time in ms).
     #[inline]
-    #[must_use]
     pub fn deadline_ms(self) -> Option<u64> {
         if self.flags() & HAS_DEADLINE == 0 {
             return None;
@@ -727,7 +720,6 @@ impl<'a> EntryRef<'a> {
     /// The 24-bit access clock. Depending on the eviction policy it holds seconds for LRU, or minutes and a counter for
     /// LFU.
     #[inline]
-    #[must_use]
     pub fn access_clock(self) -> u32 {
         self.header().load(Relaxed) >> ACCESS_SHIFT
     }
@@ -749,7 +741,6 @@ impl<'a> EntryRef<'a> {
     /// Whether the string stays uncompressed until it is replaced, because it was changed in place (APPEND, SETRANGE,
     /// SETBIT …) or does not compress well. OBJECT ENCODING then reports `raw`. A client cannot tell from this that
     /// compression has failed: every string that is long enough to be compressed reports `raw` anyway.
-    #[must_use]
     pub fn is_raw(self) -> bool {
         self.flags() & RAW_ENCODING_FLAG != 0
     }
@@ -769,7 +760,6 @@ impl<'a> EntryRef<'a> {
 
     /// The flags that control how the shield refreshes and expires this value.
     #[inline]
-    #[must_use]
     pub fn marks(self) -> Marks {
         Marks::from_bits_truncate((self.flags() >> MARKS_SHIFT) as u8)
     }
@@ -790,13 +780,11 @@ impl<'a> EntryRef<'a> {
     }
 
     /// The size of the entry's block in bytes.
-    #[must_use]
     pub(crate) fn block_size(self) -> usize {
         round_up(payload_offset(self.flags()) + self.payload_len() + self.key().len() + self.embedded_len())
     }
 
     /// All heap bytes of the key: the block and everything that it refers to.
-    #[must_use]
     pub fn memory_usage(self) -> usize {
         let behind = match self.stored_representation() {
             Value::String(StringRef::Whole(_) | StringRef::Compressed(_)) | Value::Flat(_) => 0,
@@ -811,7 +799,6 @@ impl<'a> EntryRef<'a> {
 
     /// As [`EntryRef::memory_usage`], but as if the value were not compressed. The compressed length is a side channel:
     /// it would let one user test guesses about another user's values, on which the dictionary was trained.
-    #[must_use]
     pub fn uncompressed_memory_usage(self) -> usize {
         let Some(compressed) = self.as_compressed() else { return self.memory_usage() };
         if self.shape().is_some() && compressed.len() > FLAT_HASH_BYTES_MAX + TRAILER_LEN {
@@ -921,7 +908,6 @@ impl Flat<'_> {
     }
 
     /// The encoding's name for `OBJECT ENCODING`.
-    #[must_use]
     pub fn encoding(self) -> &'static str {
         match self.shape {
             FlatEncoding::IntSet => "intset",
@@ -955,7 +941,6 @@ impl Flat<'_> {
     }
 
     /// A copy of the collection.
-    #[must_use]
     pub fn to_object(self) -> Object {
         match self.shape {
             FlatEncoding::List => Object::List(self.to_collection()),
@@ -992,7 +977,6 @@ impl<'a> Value<'a> {
     }
 
     /// The type of the value.
-    #[must_use]
     pub fn kind(self) -> Kind {
         match self {
             Value::String(_) => Kind::String,
@@ -1002,7 +986,6 @@ impl<'a> Value<'a> {
     }
 
     /// The collection, or `None` for a string. One that is serialised inside its entry is decoded into a copy.
-    #[must_use]
     pub fn as_object(self) -> Option<Cow<'a, Object>> {
         match self {
             Value::String(_) => None,
@@ -1026,7 +1009,6 @@ impl<'a> Value<'a> {
 
     /// The string, or `None` for a collection.
     #[inline]
-    #[must_use]
     pub fn as_string(self) -> Option<StringRef<'a>> {
         match self {
             Value::String(string) => Some(string),
@@ -1035,7 +1017,6 @@ impl<'a> Value<'a> {
     }
 
     /// The string's bytes in one contiguous slice, or `None` for a collection.
-    #[must_use]
     pub fn as_bytes(self) -> Option<Cow<'a, [u8]>> {
         self.as_string().map(StringRef::joined)
     }

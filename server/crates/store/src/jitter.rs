@@ -17,7 +17,6 @@ use crate::{
 pub const JITTERED_VALUE_LEN_MIN: usize = 512;
 
 /// Whether an entry has the form of a cached value: a hash, or a string that is no lock and no counter.
-#[must_use]
 pub fn may_be_cached_value(entry: EntryRef<'_>) -> bool {
     const INTEGER_LEN_MAX: usize = 20;
     let has_form = match entry.value().as_string() {
@@ -39,7 +38,6 @@ pub struct Jitter {
 impl Jitter {
     /// Shortens `ttl_ms` by a random share. `random` must be uniformly distributed over all 64-bit words. The result is
     /// at least 1 ms.
-    #[must_use]
     pub fn shorten(&self, ttl_ms: u64, random: u64) -> u64 {
         if ttl_ms < self.ttl_ms_min || ttl_ms <= 1 {
             return ttl_ms;

@@ -18,7 +18,6 @@ pub struct Key<'a> {
 impl<'a> Key<'a> {
     /// Computes hash and slot of `bytes`.
     #[inline]
-    #[must_use]
     pub fn new(database: Database, bytes: &'a [u8], seed: u64) -> Self {
         Self { bytes, hash: hash_key(bytes, seed), slot: database.slot_of(bytes) }
     }
@@ -26,7 +25,6 @@ impl<'a> Key<'a> {
     /// The shard that holds the key's slot. Neighbouring slots are in different shards. A node owns ranges of
     /// consecutive slots, so this spreads its keys over many locks.
     #[inline]
-    #[must_use]
     pub const fn shard(&self) -> usize {
         self.slot as usize % SHARDS
     }

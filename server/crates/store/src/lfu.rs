@@ -6,13 +6,11 @@
 pub(crate) const INITIAL_COUNT: u32 = 5;
 
 /// The access bits of a new key.
-#[must_use]
 pub(crate) fn initial_access_bits(minute: u32) -> u32 {
     pack(minute, INITIAL_COUNT)
 }
 
 /// The present counter, after decay.
-#[must_use]
 pub fn decayed_count(access: u32, minute: u32, decay_minutes: u32) -> u32 {
     let idle_minutes = minute.wrapping_sub(access >> 8) & 0xffff;
     let periods = idle_minutes.checked_div(decay_minutes).unwrap_or(0);
@@ -20,7 +18,6 @@ pub fn decayed_count(access: u32, minute: u32, decay_minutes: u32) -> u32 {
 }
 
 /// The access bits after an access: the counter grows with probability 1 / ((count − 5) × factor + 1).
-#[must_use]
 pub(crate) fn bits_after_access(access: u32, minute: u32, log_factor: u32, decay_minutes: u32, random: u64) -> u32 {
     let count = decayed_count(access, minute, decay_minutes);
     let base = u64::from(count.saturating_sub(INITIAL_COUNT));
@@ -29,7 +26,6 @@ pub(crate) fn bits_after_access(access: u32, minute: u32, log_factor: u32, decay
 }
 
 /// The access bits for a given counter (RESTORE's FREQ).
-#[must_use]
 pub fn pack(minute: u32, count: u32) -> u32 {
     (minute & 0xffff) << 8 | count.min(255)
 }

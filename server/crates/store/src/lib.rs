@@ -103,7 +103,6 @@ pub struct Store {
 impl Store {
     /// An empty store. `seed` is the key of every table's hash function. Clients must not be able to predict it. All
     /// nodes of a cluster must have the same, so that a SCAN cursor has the same meaning on each of them.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         let shards = (0..SHARDS as u32).map(|index| ShardCell::new(seed, index)).collect();
         Self {
@@ -131,14 +130,12 @@ impl Store {
 
     /// Computes hash and slot of a key.
     #[inline]
-    #[must_use]
     pub fn key<'a>(&self, db: usize, bytes: &'a [u8]) -> Key<'a> {
         Key::new(self.database(db), bytes, self.seed())
     }
 
     /// The database with this number.
     #[inline]
-    #[must_use]
     pub fn database(&self, db: usize) -> Database {
         WholeDatabases::from_bits(self.whole.load(Ordering::Relaxed)).database(db)
     }
@@ -151,7 +148,6 @@ impl Store {
 
     /// The seed of the tables' hash function.
     #[inline]
-    #[must_use]
     pub fn seed(&self) -> u64 {
         self.seed.load(Ordering::Relaxed)
     }
@@ -237,7 +233,6 @@ impl Store {
     }
 
     /// The number of nodes that own slots; at least 1.
-    #[must_use]
     pub fn owner_count(&self) -> u32 {
         self.owners.load(Ordering::Relaxed)
     }
@@ -248,7 +243,6 @@ impl Store {
     }
 
     /// The time that commands have waited for locked shards. Each wait is rounded down to a multiple of 10 ms.
-    #[must_use]
     pub fn shard_wait_time(&self) -> std::time::Duration {
         BUSY_CHECK_INTERVAL.mul_f64(self.long_shard_waits.load(Ordering::Relaxed) as f64)
     }

@@ -48,7 +48,6 @@ impl Kind {
     pub const ALL: [Self; 6] = [Self::String, Self::List, Self::Set, Self::ZSet, Self::Hash, Self::Stream];
 
     /// The name in the reply of [`TYPE`](https://valkey.io/commands/type/).
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -139,7 +138,6 @@ pub(crate) fn encode_collection_piece<T>(
 
 impl Object {
     /// The type of the collection.
-    #[must_use]
     pub const fn kind(&self) -> Kind {
         match self {
             Object::List(_) => Kind::List,
@@ -162,7 +160,6 @@ impl Object {
     }
 
     /// Heap bytes of the collection, without its entry.
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         match self {
             Object::List(value) => value.memory_usage(),
@@ -204,7 +201,6 @@ impl Object {
     }
 
     /// The encoding's name for `OBJECT ENCODING`.
-    #[must_use]
     pub fn encoding(&self) -> &'static str {
         match self {
             Object::List(value) => value.encoding(),

@@ -16,21 +16,18 @@ const TRACKING_BIT: u32 = 1 << 31;
 
 impl Interest {
     /// No notifications.
-    #[must_use]
     pub const fn none() -> Self {
         Self(AtomicU32::new(0))
     }
 
     /// The event classes to report to [`Observer::on_keyspace_event`].
     #[inline]
-    #[must_use]
     pub fn events(&self) -> EventClass {
         EventClass::from_bits_truncate(self.0.load(Ordering::Relaxed))
     }
 
     /// Whether any client uses client-side caching.
     #[inline]
-    #[must_use]
     pub fn is_tracking(&self) -> bool {
         self.0.load(Ordering::Relaxed) & TRACKING_BIT != 0
     }

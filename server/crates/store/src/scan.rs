@@ -50,13 +50,11 @@ impl SlotCursor {
 
     /// Parses a client's cursor. A cursor from before the node joined a cluster means the start: it is better to return
     /// keys twice than to miss any.
-    #[must_use]
     pub fn parse(cursor: &[u8]) -> Self {
         Self::unpack(crate::util::number::parse_u64(cursor).unwrap_or(0))
     }
 
     /// Decodes a cursor that [`Keyspace::scan_slots`] returned. Any other number means the start.
-    #[must_use]
     pub fn unpack(number: u64) -> Self {
         if number & Self::MARKER_BIT == 0 || number >> 47 != 0 {
             return Self { slot: 0, position: 0 };

@@ -76,7 +76,6 @@ pub(crate) struct FieldDeadlines {
 
 impl Db {
     /// The memory of the keys and their table in bytes. Beyond a few hundred keys it is estimated from a sample.
-    #[must_use]
     pub fn estimate_bytes(&self, rng: &mut fastrand::Rng) -> usize {
         const SAMPLES: usize = 256;
         let len = self.table.len();

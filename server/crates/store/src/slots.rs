@@ -21,25 +21,21 @@ impl SlotMask {
     pub const BYTES: usize = SLOTS as usize / 8;
 
     /// All slots.
-    #[must_use]
     pub fn all() -> Self {
         Self(vec![[u8::MAX; 2]; SHARDS])
     }
 
     /// No slot.
-    #[must_use]
     pub fn none() -> Self {
         Self(vec![[0; 2]; SHARDS])
     }
 
     /// Decodes a mask from the beginning of `bytes`. Returns `None` if `bytes` is too short.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         Some(Self(bytes.get(..Self::BYTES)?.as_chunks().0.to_vec()))
     }
 
     /// One bit per slot: 16 bits for each shard in turn, little-endian.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_flattened()
     }

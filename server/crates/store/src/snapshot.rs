@@ -122,7 +122,6 @@ pub(crate) fn put_entry_unless_expired(
 }
 
 /// Decodes the shield's flags for a key from the value of a [`MARKS_FIELD`].
-#[must_use]
 pub fn decode_marks(value: &[u8]) -> Marks {
     Marks::from_bits_truncate(value.first().copied().unwrap_or(0))
 }

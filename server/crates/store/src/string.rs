@@ -29,7 +29,6 @@ impl Default for StringRef<'_> {
 impl<'a> StringRef<'a> {
     /// The length in bytes.
     #[inline]
-    #[must_use]
     pub fn len(self) -> usize {
         match self {
             Self::Whole(bytes) => bytes.len(),
@@ -40,14 +39,12 @@ impl<'a> StringRef<'a> {
     }
 
     /// Whether the string is empty.
-    #[must_use]
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
 
     /// All bytes in one contiguous slice. They are copied if there are several pieces.
     #[inline]
-    #[must_use]
     pub fn joined(self) -> Cow<'a, [u8]> {
         match self {
             Self::Whole(bytes) => Cow::Borrowed(bytes),
@@ -69,7 +66,6 @@ impl<'a> StringRef<'a> {
     }
 
     /// Whether the string has these bytes.
-    #[must_use]
     pub(crate) fn equals(self, bytes: &[u8]) -> bool {
         match self {
             _ if self.len() != bytes.len() => false,
@@ -80,7 +76,6 @@ impl<'a> StringRef<'a> {
 
     /// A part of the bytes in one contiguous slice. It is copied if it spans several pieces. `range` must be within the
     /// string.
-    #[must_use]
     pub fn substring(self, range: Range<usize>) -> Cow<'a, [u8]> {
         if let Self::Compressed(_) = self {
             return Cow::Owned(self.joined()[range].to_vec());
@@ -102,7 +97,6 @@ impl<'a> StringRef<'a> {
     }
 
     /// The byte at an offset. `None` beyond the end.
-    #[must_use]
     pub fn byte_at(self, offset: usize) -> Option<u8> {
         (offset < self.len()).then(|| self.substring(offset..offset + 1)[0])
     }

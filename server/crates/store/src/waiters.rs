@@ -23,7 +23,6 @@ impl WatchFlag {
     }
 
     /// Whether a watched key has changed.
-    #[must_use]
     pub fn is_raised(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
@@ -87,7 +86,6 @@ impl Waiters {
     }
 
     /// The clients in the queue of a key, in order.
-    #[must_use]
     pub fn queued_tickets(&self, db: usize, key: &[u8]) -> Vec<Ticket> {
         self.lines
             .get(&DbKeyRef(db, key))
@@ -96,37 +94,31 @@ impl Waiters {
     }
 
     /// The number of clients that wait for the key.
-    #[must_use]
     pub fn queue_len(&self, db: usize, key: &[u8]) -> usize {
         self.lines.get(&DbKeyRef(db, key)).map_or(0, |line| line.len())
     }
 
     /// Whether any client waits for the key.
-    #[must_use]
     pub fn has_waiters(&self, db: usize, key: &[u8]) -> bool {
         self.lines.contains_key(&DbKeyRef(db, key))
     }
 
     /// Whether any client waits for the key to take something from it.
-    #[must_use]
     pub(crate) fn has_consuming_waiters(&self, db: usize, key: &[u8]) -> bool {
         self.lines.get(&DbKeyRef(db, key)).is_some_and(|line| line.iter().any(|waiter| waiter.takes))
     }
 
     /// The keys of a database that clients wait for.
-    #[must_use]
     pub(crate) fn awaited_keys(&self, db: usize) -> Vec<Box<[u8]>> {
         self.lines.keys().filter(|(of, _)| *of == db).map(|(_, key)| key.clone()).collect()
     }
 
     /// The number of keys that clients wait for.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.lines.len()
     }
 
     /// Whether no client waits.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }

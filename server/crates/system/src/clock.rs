@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The Unix time in ms.
-#[must_use]
 pub fn unix_ms() -> u64 {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
@@ -13,7 +12,6 @@ pub fn unix_ms() -> u64 {
 }
 
 /// The Unix time in µs.
-#[must_use]
 pub fn unix_us() -> u64 {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
@@ -23,7 +21,6 @@ pub fn unix_us() -> u64 {
 }
 
 /// Milliseconds since the machine started. This clock cannot be set, and it also counts while the machine sleeps.
-#[must_use]
 pub fn boot_ms() -> u64 {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
@@ -35,7 +32,6 @@ pub fn boot_ms() -> u64 {
 
 /// Nanoseconds for measuring short durations. It costs half as much as [`Instant`].
 #[inline]
-#[must_use]
 pub fn monotonic_ns() -> u64 {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
@@ -46,7 +42,6 @@ pub fn monotonic_ns() -> u64 {
 }
 
 /// As [`Instant::now`], but returns the virtual time inside a simulation.
-#[must_use]
 pub fn instant() -> Instant {
     #[cfg(feature = "testing")]
     if let Some(times) = simulated::times() {
@@ -56,7 +51,6 @@ pub fn instant() -> Instant {
 }
 
 /// As [`Instant::elapsed`], but uses the virtual time inside a simulation.
-#[must_use]
 pub fn since(earlier: Instant) -> Duration {
     instant() - earlier
 }

@@ -8,13 +8,11 @@ const FILES_RESERVED_MAX: usize = 4096;
 const MACOS_OPEN_FILES_MAX: u64 = 10_240;
 
 /// The largest number of files and sockets that this process may have open.
-#[must_use]
 pub fn open_files_max() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)
 }
 
 /// The number of open files beyond which clients are refused. The rest is for other nodes and the admin port.
-#[must_use]
 pub fn open_files_max_for_clients() -> usize {
     let files = open_files_max();
     files - (files / 4).min(FILES_RESERVED_MAX)

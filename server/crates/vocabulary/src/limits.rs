@@ -49,7 +49,6 @@ impl EncodingLimits {
     ///
     /// Zero counts as one element, and classes below -5 count as -5.
     #[inline]
-    #[must_use]
     pub fn list_chunk_limit(&self) -> ChunkLimit {
         match self.list_max_listpack_size {
             size if size >= 0 => ChunkLimit {
@@ -65,7 +64,6 @@ impl EncodingLimits {
 
     /// The limit of one node of a stream. A single entry may be larger.
     #[inline]
-    #[must_use]
     pub fn stream_node_limit(&self) -> ChunkLimit {
         let or_any = |limit| if limit == 0 { usize::MAX } else { limit };
         ChunkLimit {
@@ -93,7 +91,6 @@ pub struct ChunkLimit {
 impl ChunkLimit {
     /// Whether a chunk of this size and count is within the limit.
     #[inline]
-    #[must_use]
     pub fn admits(&self, bytes: usize, count: usize) -> bool {
         bytes <= self.max_bytes && count <= self.max_count
     }
@@ -101,7 +98,6 @@ impl ChunkLimit {
     /// The stricter limit below which a list that shrank becomes compact again. It is half of the limit, so that a list
     /// whose size varies around the limit is not converted all the time.
     #[inline]
-    #[must_use]
     pub fn halved(&self) -> Self {
         Self { max_bytes: self.max_bytes / 2, max_count: self.max_count / 2 }
     }

@@ -78,27 +78,23 @@ pub struct EvictionExemptions {
 impl EvictionExemptions {
     /// Whether no key is exempt from eviction.
     #[inline]
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.databases == 0 && self.prefixes.is_empty()
     }
 
     /// Whether all keys of a database are exempt from eviction.
     #[inline]
-    #[must_use]
     pub fn exempts_database(&self, db: usize) -> bool {
         db < DATABASES && self.databases >> db & 1 == 1
     }
 
     /// Whether a key is exempt from eviction.
     #[inline]
-    #[must_use]
     pub fn has(&self, db: usize, key: &[u8]) -> bool {
         self.exempts_database(db) || self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     }
 
     /// The length of the longest prefix that exempts a key, or 0 if only its database does. `None`: it is not exempt.
-    #[must_use]
     pub fn prefix_len(&self, db: usize, key: &[u8]) -> Option<usize> {
         let prefixes = self.prefixes.iter().filter(|prefix| key.starts_with(prefix.as_bytes()));
         prefixes.map(String::len).max().or(self.exempts_database(db).then_some(0))

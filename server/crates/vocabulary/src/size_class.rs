@@ -6,7 +6,6 @@
 /// Entries always request exactly a class size. So the size of an entry's block follows from the lengths that it
 /// contains, and a value can grow or shrink in place within its class. This works with any other allocator, too.
 #[inline]
-#[must_use]
 pub const fn round_up(size: usize) -> usize {
     if size <= 8 {
         return 8;
@@ -21,7 +20,6 @@ pub const fn round_up(size: usize) -> usize {
 
 /// The largest class that is not larger than `size`.
 #[inline]
-#[must_use]
 pub const fn round_down(size: usize) -> usize {
     match size {
         0..=15 => size & 8,

@@ -16,13 +16,11 @@ const SIZE_UNITS: [(&str, u64); 8] = [
 const DURATION_UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// Parses a size in bytes, such as `1048576`, `100mb` or `1g`. Units are case-insensitive.
-#[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
     parse_with_unit(text, &SIZE_UNITS)
 }
 
 /// A duration in ms, such as `500ms`, `10s` or `5m`. Only 0 needs no unit, because `3600` could mean seconds or ms.
-#[must_use]
 pub fn parse_duration_ms(text: &str) -> Option<u64> {
     if text == "0" { Some(0) } else { parse_with_unit(text, &DURATION_UNITS) }
 }
@@ -41,7 +39,6 @@ fn parse_with_unit(text: &str, units: &[(&str, u64)]) -> Option<u64> {
 }
 
 /// Bytes for humans, such as `1.50M`, as in INFO's `_human` fields.
-#[must_use]
 pub fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
     if bytes < 1024 {

@@ -27,7 +27,6 @@ pub struct LongString {
 impl LongString {
     /// Creates a string from a copy of `bytes`.
     #[inline]
-    #[must_use]
     pub fn copy_from_slice(bytes: &[u8]) -> Self {
         let (mut pieces, mut rest) = (SmallVec::new(), bytes);
         while !rest.is_empty() {
@@ -40,7 +39,6 @@ impl LongString {
 
     /// Uses the given buffer if little of its allocation is unused, and copies the bytes otherwise.
     #[inline]
-    #[must_use]
     pub fn from_vec(bytes: Vec<u8>) -> Self {
         if round_up(bytes.capacity()) - bytes.len() > bytes.len() / TOLERATED_WASTE_DIVISOR {
             return Self::copy_from_slice(&bytes);
@@ -50,21 +48,18 @@ impl LongString {
 
     /// Uses the given buffer as a single piece, for changes in place.
     #[inline]
-    #[must_use]
     pub fn from_single_piece(bytes: Vec<u8>) -> Self {
         Self { pieces: SmallVec::from_iter([bytes]) }
     }
 
     /// The length in bytes.
     #[inline]
-    #[must_use]
     pub fn len(&self) -> usize {
         self.pieces.iter().map(Vec::len).sum()
     }
 
     /// Whether the string is empty.
     #[inline]
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -113,7 +108,6 @@ impl LongString {
 
     /// Heap bytes owned.
     #[inline]
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         let list = if self.pieces.spilled() { self.pieces.capacity() * size_of::<Vec<u8>>() } else { 0 };
         self.pieces.iter().map(|piece| round_up(piece.capacity())).sum::<usize>() + round_up(list)

@@ -211,7 +211,6 @@ fn parse_key_rights(text: &str) -> Result<KeyRights, RuleError> {
 }
 
 /// Whether `text` has no whitespace and no NUL. Only such a name or pattern fits into a space-separated list of rules.
-#[must_use]
 pub(crate) fn is_one_word(text: &str) -> bool {
     !text.contains(|char: char| char.is_ascii_whitespace() || matches!(char, '\0' | '\x0b'))
 }
@@ -312,7 +311,6 @@ pub fn password_hashes(user: &User) -> impl Iterator<Item = String> {
 }
 
 /// The rules that make a new user the same as this one.
-#[must_use]
 pub fn describe(user: &User) -> String {
     let mut text = flags(user).collect::<Vec<_>>().join(" ");
     for hash in &user.passwords {

@@ -63,7 +63,6 @@ pub struct BroadcastQueue {
 impl BroadcastQueue {
     /// Whether there are other nodes.
     #[inline]
-    #[must_use]
     pub fn has_peers(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
@@ -133,7 +132,6 @@ impl BroadcastQueue {
     }
 
     /// How many messages were lost because a queue was full or a peer could not be reached.
-    #[must_use]
     pub fn lost_message_count(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }

@@ -50,13 +50,11 @@ impl Subscriptions {
 
     /// The number of subscriptions of one kind.
     #[inline]
-    #[must_use]
     pub fn len_of(&self, kind: SubscriptionKind) -> usize {
         self.names[kind as usize].len()
     }
 
     /// Whether there are no subscriptions of any kind.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.names.iter().all(Names::is_empty)
     }
@@ -190,7 +188,6 @@ impl Channels {
     }
 
     /// Whether a message on a plain channel could have any receiver.
-    #[must_use]
     pub(crate) fn has_listeners(&self) -> bool {
         self.plain_len.load(Ordering::Relaxed) > 0 || self.patterns_len.load(Ordering::Relaxed) > 0
     }
@@ -276,7 +273,6 @@ impl Channels {
     }
 
     /// The names with subscribers, restricted to those that match `pattern` if there is one.
-    #[must_use]
     pub fn names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let fits = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, false));
         match self.subscribers_by_channel(kind) {
@@ -288,7 +284,6 @@ impl Channels {
     }
 
     /// The number of clients that have subscribed to exactly this channel or pattern.
-    #[must_use]
     pub fn subscriber_count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
         match self.subscribers_by_channel(kind) {
             Some(registry) => registry.get(name).map_or(0, |subscribers| subscribers.len()),
@@ -297,7 +292,6 @@ impl Channels {
     }
 
     /// The number of names with subscribers.
-    #[must_use]
     pub fn len(&self, kind: SubscriptionKind) -> usize {
         self.subscribers_by_channel(kind).map_or_else(|| self.patterns_len.load(Ordering::Relaxed), DashMap::len)
     }

@@ -100,7 +100,6 @@ impl HubContext {
 
 impl PushHub {
     /// A hub that follows changes of the settings.
-    #[must_use]
     pub fn new(settings: &SettingsCell, memory: Box<dyn MessageMeter>) -> Self {
         let live = Arc::new(HubContext { memory: Some(memory), ..HubContext::default() });
         let adopted = live.clone();
@@ -121,7 +120,6 @@ impl PushHub {
 
     /// Whether any client uses MONITOR.
     #[inline]
-    #[must_use]
     pub fn has_monitors(&self) -> bool {
         self.monitors.len() > 0
     }

@@ -30,7 +30,6 @@ impl Monitors {
 
     /// The number of clients.
     #[inline]
-    #[must_use]
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Relaxed)
     }

@@ -12,7 +12,6 @@ impl Coordinator {
     }
 
     /// The number of slots that began empty, and whose keys an unreachable member may bring back.
-    #[must_use]
     pub fn undecided_empty_slots(&self) -> usize {
         self.empty_slots.len()
     }

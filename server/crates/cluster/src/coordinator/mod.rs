@@ -151,7 +151,6 @@ impl std::fmt::Debug for Coordinator {
 impl Coordinator {
     /// A coordinator that knows no member and no slot. `seed` must be random. Otherwise all nodes would choose the same
     /// member to exchange tables with.
-    #[must_use]
     pub fn new(me: Identity, settings: Settings, placer: Box<dyn Placer>, seed: u64) -> Self {
         Self {
             me,
@@ -255,13 +254,11 @@ impl Coordinator {
 
     /// Whether the coordinator needs frequent ticks. Once this has been false for some seconds, one tick a second is
     /// enough.
-    #[must_use]
     pub fn has_work(&self) -> bool {
         self.slots.has_work() || self.reconcile.has_work() || !self.table.is_complete() || !self.is_stable()
     }
 
     /// Whether [`Coordinator::flush`] should be called before the next tick, because requests may wait for it.
-    #[must_use]
     pub fn needs_flush(&self) -> bool {
         self.slots.is_urgent
     }
@@ -269,7 +266,6 @@ impl Coordinator {
     /// Whether the cluster is calm enough to drop the older entries of this node's change lists. A node that was away
     /// would need these entries to find its stale keys. So no member may be suspect or missing, this node must not be
     /// recovering from a freeze, and slots may wait only for handoffs.
-    #[must_use]
     pub fn is_stable(&self) -> bool {
         let is_well = self.view.live().all(|member| member.health == Health::Alive);
         is_well
@@ -284,13 +280,11 @@ impl Coordinator {
     }
 
     /// Whether a handoff of this node has begun, and is not accepted yet.
-    #[must_use]
     pub fn is_handing_off(&self) -> bool {
         self.slots.unsettled_slots().any(|slot| self.is_moving(slot))
     }
 
     /// Whether this node owns the slot, but another node claims it too and the conflict is not resolved yet.
-    #[must_use]
     pub fn is_disputed(&self, slot: u16) -> bool {
         self.slots.get(slot).is_disputed()
     }
@@ -307,7 +301,6 @@ impl Coordinator {
     /// a replica of. Without a quorum, or without another member that can hold slots, no node can replace it as a
     /// replica. A slot that it is only a replica of then counts only while that slot is being handed off. The number
     /// may never reach 0, for example if no member can take slots, so the caller needs a timeout.
-    #[must_use]
     pub fn count_slots_blocking_leave(&self) -> usize {
         let is_replica = |slot| self.table.replicas(slot).any(|replica| replica == self.me);
         let is_replaced = self.members.has_quorum() && self.count_other_eligible_members() > 0;
@@ -323,14 +316,12 @@ impl Coordinator {
 
     /// Whether writes may be executed and slots of dead owners taken over. Under [`PartitionPolicy::Majority`] that
     /// needs a quorum.
-    #[must_use]
     pub fn may_write(&self) -> bool {
         self.settings.policy == PartitionPolicy::Available || self.members.has_quorum()
     }
 
     /// How many replicas each slot can have with the present members. Without a quorum it is 0. The exception is
     /// `PartitionPolicy::Available`, which allows replicas again `no_quorum_delay_ms` after the last change of members.
-    #[must_use]
     pub fn achievable_replica_count(&self) -> usize {
         if !self.members.has_quorum() && !self.is_replicating_without_quorum() {
             return 0;
@@ -350,19 +341,16 @@ impl Coordinator {
     }
 
     /// This node's identity.
-    #[must_use]
     pub fn me(&self) -> Identity {
         self.me
     }
 
     /// The slot table.
-    #[must_use]
     pub fn table(&self) -> &SlotTable {
         &self.table
     }
 
     /// The placement that this node works towards.
-    #[must_use]
     pub fn placement(&self) -> Option<&Placement> {
         self.placement.as_ref()
     }

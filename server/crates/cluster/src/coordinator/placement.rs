@@ -55,7 +55,6 @@ struct SlotRun {
 
 impl Placement {
     /// Creates a placement from the result of a [`Placer`].
-    #[must_use]
     pub fn new(number: u64, publisher: Identity, slots: &[Vec<Identity>]) -> Self {
         let mut names = BTreeSet::<Identity>::new();
         names.extend(slots.iter().flatten());
@@ -73,19 +72,16 @@ impl Placement {
     }
 
     /// The sequence number, which grows with each published placement.
-    #[must_use]
     pub fn number(&self) -> u64 {
         self.number
     }
 
     /// The member that made the placement.
-    #[must_use]
     pub fn publisher(&self) -> Identity {
         self.publisher
     }
 
     /// The rank of the placement. Of two placements, the one with the higher rank is followed.
-    #[must_use]
     pub fn rank(&self) -> (u64, Identity) {
         (self.number, self.publisher)
     }
@@ -96,7 +92,6 @@ impl Placement {
     }
 
     /// The slot's nodes as indexes into [`Placement::all_nodes`].
-    #[must_use]
     pub(super) fn node_indexes(&self, slot: u16) -> &[u16] {
         let run_of_slot = self.run_of_slot.0.get_or_init(|| {
             let mut run_of_slot = Vec::new();
@@ -111,19 +106,16 @@ impl Placement {
     }
 
     /// All nodes in the placement, sorted by identity.
-    #[must_use]
     pub(super) fn all_nodes(&self) -> &[Identity] {
         &self.nodes
     }
 
     /// The slot's planned owner.
-    #[must_use]
     pub fn owner(&self, slot: u16) -> Option<Identity> {
         self.nodes(slot).next()
     }
 
     /// Whether the node is the planned owner or a planned replica of any slot.
-    #[must_use]
     pub fn includes_node(&self, node: &Identity) -> bool {
         self.nodes.binary_search(node).is_ok()
     }

@@ -22,7 +22,6 @@ pub struct PlacementDiff<'a> {
 
 impl PlacementDiff<'_> {
     /// The nodes that the table or the placement names.
-    #[must_use]
     pub fn nodes(&self) -> &[Identity] {
         &self.nodes
     }
@@ -39,37 +38,31 @@ impl PlacementDiff<'_> {
     }
 
     /// Whether the placement wants another owner for the slot.
-    #[must_use]
     pub(crate) fn needs_other_owner(&self, slot: u16) -> bool {
         self.planned_holders(slot).next().is_some_and(|planned| self.current_holders(slot).next() != Some(planned))
     }
 
     /// Whether the slot's replicas are the planned ones.
-    #[must_use]
     pub(crate) fn are_replicas_as_planned(&self, slot: u16) -> bool {
         self.planned_holders(slot).skip(1).eq(self.current_holders(slot).skip(1))
     }
 
     /// Whether the slot's owner and replicas are the planned ones.
-    #[must_use]
     pub(crate) fn is_as_planned(&self, slot: u16) -> bool {
         self.planned_holders(slot).eq(self.current_holders(slot))
     }
 
     /// The number of slots whose owner or replicas are not the planned ones.
-    #[must_use]
     pub fn slots_left(&self) -> usize {
         (0..self.table.slots()).filter(|slot| !self.is_as_planned(*slot)).count()
     }
 
     /// The number of slots for which the placement wants another owner.
-    #[must_use]
     pub(crate) fn slots_to_move(&self) -> usize {
         (0..self.table.slots()).filter(|slot| self.needs_other_owner(*slot)).count()
     }
 
     /// The number of owners that have to hand off at least one slot.
-    #[must_use]
     pub(crate) fn owners_with_slots_to_move(&self) -> usize {
         let mut gives = vec![false; self.nodes.len()];
         for slot in (0..self.table.slots()).filter(|slot| self.needs_other_owner(*slot)) {
@@ -83,7 +76,6 @@ impl PlacementDiff<'_> {
 
 impl Coordinator {
     /// Returns a comparison of the present table with the placement.
-    #[must_use]
     pub fn placement_diff(&self) -> PlacementDiff<'_> {
         let mut nodes = self.table.nodes().to_vec();
         let mut place_of = |node: &Identity| {
@@ -156,19 +148,16 @@ pub struct Progress {
 
 impl Coordinator {
     /// How many slots this node owns.
-    #[must_use]
     pub(crate) fn owned_slot_count(&self) -> usize {
         self.slots.owned
     }
 
     /// The failovers since the start.
-    #[must_use]
     pub fn failovers(&self) -> Failovers {
         self.failovers
     }
 
     /// The state of this node's slots. This walks over all slots, so do not call it in every tick.
-    #[must_use]
     pub fn progress(&self) -> Progress {
         let mut progress = Progress {
             copying: self.reconcile.copies_in_progress(),

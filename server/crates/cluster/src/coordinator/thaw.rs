@@ -59,20 +59,17 @@ impl Coordinator {
     }
 
     /// Whether requests must wait, because this node was frozen and does not know yet which slots it has lost.
-    #[must_use]
     pub fn is_thawing(&self) -> bool {
         self.thaw.holds_requests
     }
 
     /// Whether this node owns a slot whose data may be outdated, because another node may have served the slot while
     /// this node was frozen.
-    #[must_use]
     pub fn awaits_proof(&self) -> bool {
         (0..self.settings.slots).any(|slot| self.owns(slot) && self.slots.get(slot).is_unproven_after_freeze())
     }
 
     /// Whether an own slot stays parked after a freeze, because too few members have confirmed its data as current.
-    #[must_use]
     pub fn lacks_witnesses(&self) -> bool {
         self.slots.unproven > 0 && (0..self.settings.slots).any(|slot| self.slots.get(slot).lacks_witnesses())
     }

@@ -70,7 +70,6 @@ pub enum Exchange {
 
 impl Summary {
     /// Whether this is newer than `other`, which describes the same node. `None`: the node is unknown.
-    #[must_use]
     pub(crate) fn is_newer_than(&self, other: Option<&Self>) -> bool {
         other.is_none_or(|other| {
             let freshness = |summary: &Self| (summary.identity.generation, summary.renewal, summary.is_dead);
@@ -136,7 +135,6 @@ impl Membership {
     }
 
     /// All members that this node knows, itself included. A joining node gets this list.
-    #[must_use]
     pub fn member_records(&self) -> Vec<MemberRecord> {
         let now_ms = self.runtime.now_ms;
         let mut entries = self.directory.with(|known| {

@@ -91,7 +91,6 @@ impl std::fmt::Debug for Membership {
 
 impl Membership {
     /// A cluster of this node alone. `seed` determines all random choices.
-    #[must_use]
     pub fn new(me: MemberInfo, tuning: GossipSettings, seed: u64, now_ms: u64) -> Self {
         let gossip_id = GossipId { identity: me.identity, renewal: 0, bus: without_scope(me.addrs.bus) };
         let directory = Directory::new(me.identity.id);
@@ -124,13 +123,11 @@ impl Membership {
     }
 
     /// This node's own info.
-    #[must_use]
     pub fn me(&self) -> &MemberInfo {
         &self.me
     }
 
     /// How many times the other members declared this running node dead, and it came back.
-    #[must_use]
     pub fn refuted_deaths(&self) -> u64 {
         self.refuted_deaths
     }
@@ -210,7 +207,6 @@ impl Membership {
     }
 
     /// When [`Membership::tick`] is to be called next.
-    #[must_use]
     pub fn next_due_ms(&self) -> u64 {
         // A node that has announced its departure runs no timers, so they would stay due for ever.
         if self.departure_ticks == Some(0) {

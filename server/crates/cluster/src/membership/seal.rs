@@ -72,7 +72,6 @@ impl fmt::Debug for DatagramKey {
 
 impl DatagramKey {
     /// The key with these bytes, which must be random.
-    #[must_use]
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
@@ -81,7 +80,6 @@ impl DatagramKey {
     ///
     /// # Panics
     /// The system gives no random numbers.
-    #[must_use]
     pub fn random() -> Self {
         let mut bytes = [0; 32];
         getrandom::fill(&mut bytes).expect("the system gives random numbers");
@@ -127,7 +125,6 @@ impl fmt::Debug for Sealer {
 
 impl Sealer {
     /// A sealer for the datagrams of member `me`, in a cluster without a secret.
-    #[must_use]
     pub fn new(key: &DatagramKey, me: Identity) -> Self {
         let secrets = vec![ClusterKey::new("", "")];
         Self {
@@ -164,7 +161,6 @@ impl Sealer {
 
     /// Encrypts the payload into a datagram. `None` if all sequence numbers are used up, which takes longer than any
     /// node runs.
-    #[must_use]
     pub fn seal(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         let number = self.number;
         self.number = number.checked_add(1)?;
@@ -177,7 +173,6 @@ impl Sealer {
     }
 
     /// The sender in a datagram's header. It is authentic only if the datagram can be decrypted.
-    #[must_use]
     pub fn claimed_sender(datagram: &[u8]) -> Option<NodeId> {
         Some(NodeId(u128::from_be_bytes(*datagram.strip_prefix(&MAGIC)?.first_chunk()?)))
     }

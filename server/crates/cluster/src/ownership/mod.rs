@@ -157,7 +157,6 @@ pub enum Message {
 
 impl Message {
     /// The sender's row.
-    #[must_use]
     pub fn row(&self) -> &Row {
         match self {
             Self::Ask(report) | Self::Answer(report) => &report.row,
@@ -166,7 +165,6 @@ impl Message {
     }
 
     /// The sender's changes, if it has sent them.
-    #[must_use]
     pub fn changes(&self) -> Option<&ChangeList> {
         match self {
             Self::Ask(report) | Self::Answer(report) => report.changes.as_deref(),
@@ -263,26 +261,22 @@ impl Slot {
     }
 
     /// Whether this node owns the slot.
-    #[must_use]
     pub fn is_owner(&self) -> bool {
         self.owner_state().is_some()
     }
 
     /// Whether this node owns the slot and executes its commands.
-    #[must_use]
     pub fn is_serving(&self) -> bool {
         self.owner_state().is_some_and(|owner| owner.wait.is_none())
     }
 
     /// Whether this node has parked the slot (paused its commands) for a handoff.
-    #[must_use]
     pub fn is_handing_off(&self) -> bool {
         matches!(self.owner_state(), Some(OwnerState { wait: Some(ParkReason::Transfer { theirs: None, .. }), .. }))
     }
 
     /// Whether this owner's slot is still parked after a freeze, and has waited at least `FROZEN_MEMBER_WAIT_MS` for
     /// members to confirm that its data is current.
-    #[must_use]
     pub fn lacks_witnesses(&self) -> bool {
         self.lacks_proof && self.is_owner() && !self.is_serving() && self.waited_ms >= FROZEN_MEMBER_WAIT_MS
     }
@@ -295,44 +289,37 @@ impl Slot {
     }
 
     /// Whether this node owns the slot, but has parked it until a dispute with a rival owner is settled.
-    #[must_use]
     pub fn is_disputed(&self) -> bool {
         self.owner_state().is_some_and(|owner| owner.rival().is_some())
     }
 
     /// Whether the data is from before a freeze, and is not yet proven to be current.
-    #[must_use]
     pub fn is_unproven_after_freeze(&self) -> bool {
         self.lacks_proof
     }
 
     /// Whether the slot has no live owner.
-    #[must_use]
     pub(crate) fn is_orphan(&self) -> bool {
         matches!(self.role, Role::Orphan(_))
     }
 
     /// Whether the slot is waiting for another node.
-    #[must_use]
     pub fn awaits_other_nodes(&self) -> bool {
         self.has_timer
     }
 
     /// Whether the slot still waits for nodes that gossip has not reported yet, rather than treating them as gone.
-    #[must_use]
     pub(crate) fn still_waits_for_unknown_nodes(&self) -> bool {
         self.waited_ms < UNKNOWN_NODE_WAIT_MS
     }
 
     /// Whether the members have confirmed this owner's claim, and the removal of any replicas that it has lost.
-    #[must_use]
     pub fn is_settled(&self, row: &Row) -> bool {
         let has_lost = row.learners.iter().any(|learner| !self.copy_targets().contains(learner));
         !has_lost && self.owner_state().is_some_and(|owner| row.claim.provisional == 0 || owner.is_confirmed)
     }
 
     /// The nodes that this owner is copying the slot to.
-    #[must_use]
     pub fn copy_targets(&self) -> &[Identity] {
         self.owner_state().map_or(&[], |owner| &owner.filling)
     }

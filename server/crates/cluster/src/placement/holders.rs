@@ -72,13 +72,11 @@ impl Holders {
     }
 
     /// The nodes. Some of them may hold no slot.
-    #[must_use]
     pub fn nodes(&self) -> &[Identity] {
         &self.nodes
     }
 
     /// The slot's owner.
-    #[must_use]
     pub fn owner(&self, slot: u16) -> Option<Identity> {
         self.holder_indexes(slot).first().and_then(|owner| self.node(*owner))
     }
@@ -128,7 +126,6 @@ pub struct MoveCounts {
 
 impl MoveCounts {
     /// Counts the differences.
-    #[must_use]
     pub fn between(from: &Holders, to: &Holders) -> Self {
         let mut moved = Self::default();
         for slot in 0..SLOTS {

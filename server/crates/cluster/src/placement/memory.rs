@@ -28,7 +28,6 @@ fn scale_weight(weight: u32, part: u64, all: u64) -> u32 {
 }
 
 /// The weight of each of the live members. Weights that are derived from `maxmemory` average 1.
-#[must_use]
 pub fn effective_weights(members: &[&MemberInfo]) -> Vec<u32> {
     let are_limited = all_have_maxmemory(members);
     let follows = |member: &MemberInfo| are_limited && can_hold_slots(member) && member.capacity.sets_weight;
@@ -52,7 +51,6 @@ pub struct MemoryPlan {
 
 /// Places the large whole databases, and reduces their holders' weights by the memory that they take. `holders` returns
 /// a slot's present owner and replicas.
-#[must_use]
 pub(crate) fn plan_by_memory(
     members: &[&MemberInfo],
     holders: impl Fn(u16) -> Vec<Identity>,

@@ -67,7 +67,6 @@ pub struct Candidate {
 ///
 /// With fewer than `replicas` + 1 nodes there are fewer replicas. If no node may own slots, because all are leaving or
 /// have weight 0, every slot stays where it is.
-#[must_use]
 pub fn place(nodes: &[Candidate], current: &Holders, replicas: usize) -> Holders {
     let replicas = replicas.min(REPLICAS_MAX);
     let newest = latest_generations(nodes);

@@ -140,14 +140,12 @@ pub struct Witnesses {
 
 impl Witnesses {
     /// Whether one of the other live members may still answer.
-    #[must_use]
     pub fn has_pending_answers(&self, others: &[Identity]) -> bool {
         !self.is_overdue && others.iter().any(|node| !self.answered.contains(node))
     }
 }
 
 /// Decides whether a node may serve its data. Reads no clock and does no I/O.
-#[must_use]
 pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
     use Verdict::{Flush, Serve, Wait};
     match facts {

@@ -36,7 +36,6 @@ struct RowRun {
 
 impl RowBatch {
     /// Splits rows into batches of at most [`BATCH_ROWS_MAX`]. Rows that are sorted by slot take fewer bytes.
-    #[must_use]
     pub(crate) fn split_into_batches(rows: impl IntoIterator<Item = Row>) -> Vec<Self> {
         let mut batches = Vec::new();
         let mut rows = rows.into_iter().peekable();
@@ -52,7 +51,6 @@ impl RowBatch {
     }
 
     /// Whether the batch has no rows.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }

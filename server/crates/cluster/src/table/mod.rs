@@ -37,13 +37,11 @@ pub struct Claim {
 
 impl Claim {
     /// A claim that is not provisional. `firm` is the number of confirmations by a quorum.
-    #[must_use]
     pub const fn firm(firm: u64) -> Self {
         Self { firm, provisional: 0, is_empty: false }
     }
 
     /// A claim that wins over this one, but loses to the next firm one.
-    #[must_use]
     pub(crate) const fn next_provisional(self) -> Self {
         Self { provisional: self.provisional.saturating_add(1), ..self }
     }
@@ -71,7 +69,6 @@ pub struct Row {
 
 impl Row {
     /// The first row of a slot.
-    #[must_use]
     pub fn first(slot: u16, owner: Identity, claim: Claim) -> Self {
         let row = Self { slot, epoch: 0, version: 1, claim, owner, replicas: Vec::new(), learners: Vec::new() };
         Self { epoch: row.next_epoch(0, owner), ..row }
@@ -81,7 +78,6 @@ impl Row {
     /// 32 bits are a hash of `maker` and this row, so that no epoch is used twice. If two nodes take the slot over on
     /// different sides of a partition, `maker` differs. If one node takes the slot over twice, the row differs, because
     /// a node replaces a given row only once.
-    #[must_use]
     pub(crate) fn next_epoch(&self, after: u64, maker: Identity) -> u64 {
         let mut hash = Xxh3Default::new();
         (maker, self.epoch, self.version, self.claim).hash(&mut hash);
@@ -89,7 +85,6 @@ impl Row {
     }
 
     /// Whether `epoch` is one that `maker` gets from [`Self::next_epoch`] when it replaces this row.
-    #[must_use]
     pub(crate) fn is_next_epoch(&self, epoch: u64, maker: Identity) -> bool {
         epoch == self.next_epoch(epoch.saturating_sub(1 << u32::BITS), maker)
     }
@@ -100,21 +95,18 @@ impl Row {
     }
 
     /// Whether the row names the node as owner, replica or learner.
-    #[must_use]
     pub fn has_holder(&self, node: &Identity) -> bool {
         self.holders().any(|holder| holder == node)
     }
 
     /// The row by which the owner declines the slot. It names generation 0 of the owner, which every member considers
     /// dead, so the replicas take the slot over.
-    #[must_use]
     pub(crate) fn with_owner_resigned(&self) -> Self {
         let owner = Identity { generation: 0, ..self.owner };
         Self { epoch: self.next_epoch(0, self.owner), version: 1, owner, ..self.clone() }
     }
 
     /// Whether the row is valid: its epoch is not 0, and its holders are not too many, and all different.
-    #[must_use]
     pub fn is_well_formed(&self) -> bool {
         let is_new = |(at, node): (usize, &Identity)| self.holders().take(at).all(|earlier| earlier != node);
         self.epoch > 0 && self.holders().count() <= HOLDERS_MAX && self.holders().enumerate().all(is_new)
@@ -122,7 +114,6 @@ impl Row {
 }
 
 /// The counter in an epoch's high 32 bits. Each new epoch of a slot raises it.
-#[must_use]
 pub const fn epoch_counter(epoch: u64) -> u64 {
     epoch >> u32::BITS
 }
@@ -150,43 +141,36 @@ pub struct SlotTable {
 
 impl SlotTable {
     /// A table of `slots` slots without any rows.
-    #[must_use]
     pub fn new(slots: u16) -> Self {
         Self { nodes: NodeInterner::default(), rows: Interned::new(slots), digests: Digests::default(), known: 0 }
     }
 
     /// The number of slots.
-    #[must_use]
     pub fn slots(&self) -> u16 {
         self.rows.len() as u16
     }
 
     /// Whether there is a row for every slot.
-    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.known == self.rows.len()
     }
 
     /// The slot's row.
-    #[must_use]
     pub fn row(&self, slot: u16) -> Option<Row> {
         self.packed(slot).map(|packed| self.nodes.unpack(slot, packed))
     }
 
     /// The slot's owner.
-    #[must_use]
     pub fn owner(&self, slot: u16) -> Option<Identity> {
         self.packed(slot).map(|packed| self.nodes.get(packed.owner))
     }
 
     /// The epoch of the slot's owner; 0 if the slot is not known.
-    #[must_use]
     pub fn epoch(&self, slot: u16) -> u64 {
         self.packed(slot).map_or(0, |packed| packed.epoch)
     }
 
     /// Whether the owner's claim is provisional: it stems from a failover or dispute, and no quorum has made it firm.
-    #[must_use]
     pub fn is_provisional(&self, slot: u16) -> bool {
         self.packed(slot).is_some_and(|packed| packed.claim.provisional > 0)
     }
@@ -203,7 +187,6 @@ impl SlotTable {
     }
 
     /// The nodes that the rows name. May also include nodes from rows that have since been replaced.
-    #[must_use]
     pub fn nodes(&self) -> &[Identity] {
         self.nodes.all()
     }
@@ -237,25 +220,21 @@ impl SlotTable {
     }
 
     /// The digests of the table's `DIGEST_RANGE_COUNT` ranges.
-    #[must_use]
     pub fn digests(&self) -> &[u64; DIGEST_RANGE_COUNT] {
         self.digests.ranges()
     }
 
     /// One digest of the whole table.
-    #[must_use]
     pub fn digest(&self) -> u64 {
         self.digests.combined_digest()
     }
 
     /// The slots of a range.
-    #[must_use]
     pub(crate) fn slots_of_range(&self, range: usize) -> Range<u16> {
         exchange::slots_of_range(self.slots(), range)
     }
 
     /// The rows of some slots, in batches.
-    #[must_use]
     pub(crate) fn row_batches(&self, slots: impl IntoIterator<Item = u16>) -> Vec<RowBatch> {
         RowBatch::split_into_batches(slots.into_iter().filter_map(|slot| self.row(slot)))
     }
@@ -289,7 +268,6 @@ fn rank(row: &Row) -> (Claim, u64, Identity, u32, &[Identity], &[Identity]) {
 }
 
 /// Whether `row` wins over `other`. A row does not win over itself.
-#[must_use]
 pub fn supersedes(row: &Row, other: &Row) -> bool {
     rank(row) > rank(other)
 }

@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 
 /// The part of `0 .. len` between two indexes, or `None` if it is empty. Indexes beyond an end are clamped to it.
-#[must_use]
 pub(crate) fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive<usize>> {
     let from_start = |index: i64| {
         let back = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
@@ -15,7 +14,6 @@ pub(crate) fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive
 
 /// Whether both indexes are negative and `start` is after `end`. GETRANGE and BITCOUNT treat that range as empty.
 /// [`resolve`] alone would clamp both indexes to 0 for a short string, and select its first byte.
-#[must_use]
 pub(crate) const fn is_reversed_negative_range(start: i64, end: i64) -> bool {
     start < 0 && end < 0 && start > end
 }

@@ -97,7 +97,6 @@ pub struct BlockSpec {
 impl Ctx<'_, '_> {
     /// The key at an argument, with its hash and slot.
     #[inline]
-    #[must_use]
     pub(crate) fn key<'a>(&self, args: &Args<'a>, index: usize) -> Key<'a> {
         match self.hashed.at(index) {
             Some(hashed) => Key { bytes: args.get(index), hash: hashed.hash, slot: hashed.slot },
@@ -165,13 +164,11 @@ impl Ctx<'_, '_> {
 
     /// Whether the node has ever had other members. If so, commands that visit all keys must skip the slots that it
     /// only replicates.
-    #[must_use]
     pub(crate) fn is_clustered(&self) -> bool {
         self.node.cluster.routing.is_clustered()
     }
 
     /// The time of the command (Unix time in ms). It is the same throughout a batch and a transaction.
-    #[must_use]
     pub(crate) fn now_ms(&self) -> u64 {
         self.ks.now_ms()
     }
@@ -220,7 +217,6 @@ impl Ctx<'_, '_> {
     ///
     /// This happens when another thread has changed the key, and has not served the waiting clients yet. Without this
     /// check a new client could overtake them.
-    #[must_use]
     pub(crate) fn must_yield_to_earlier_waiters(&mut self, key: &Key<'_>) -> bool {
         self.waiting == BlockingContext::Arriving && self.ks.mark_ready_if_awaited(key)
     }

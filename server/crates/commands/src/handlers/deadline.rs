@@ -15,7 +15,6 @@ use super::{
 impl Ctx<'_, '_> {
     /// The deadline of an expiry time that a client gave (Unix time in ms). If it is not later than [`Ctx::now_ms`], it
     /// has passed. Negative times become 0.
-    #[must_use]
     pub(crate) fn deadline_ms(&self, expiry: Expiry) -> u64 {
         match expiry {
             Expiry::After(ttl_ms) => self.now_ms().saturating_add_signed(ttl_ms),

@@ -18,7 +18,6 @@ pub(crate) enum ExpireForm {
 
 impl ExpireForm {
     /// Parses `EX`, `PX`, `EXAT` or `PXAT`, ignoring case.
-    #[must_use]
     pub(crate) fn from_option_name(option: &[u8]) -> Option<Self> {
         const OPTIONS: [(&[u8], ExpireForm); 4] = [
             (b"EX", ExpireForm::Seconds),

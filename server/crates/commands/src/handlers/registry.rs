@@ -84,13 +84,11 @@ pub(crate) fn publishes(spec: &CommandSpec) -> bool {
 
 /// The command at an index that [`command::lookup`] returned.
 #[inline]
-#[must_use]
 pub fn by_index(index: u16) -> Option<&'static Command> {
     COMMANDS.get(usize::from(index))?.as_ref()
 }
 
 /// The command with this name, ignoring case, and its index.
-#[must_use]
 pub fn by_name(name: &[u8]) -> Option<(u16, &'static Command)> {
     let index = command::lookup(name)?;
     Some((index, by_index(index)?))

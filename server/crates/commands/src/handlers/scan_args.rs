@@ -66,7 +66,6 @@ impl<'a> ScanArgs<'a> {
     }
 
     /// Whether an element matches the pattern.
-    #[must_use]
     pub(crate) fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::matches(pattern, name, false))
     }

@@ -99,7 +99,6 @@ impl ValueFormat {
     }
 
     /// Prints a number as `CONFIG GET` returns it.
-    #[must_use]
     pub(crate) fn show(&self, number: i64) -> String {
         match self {
             Self::Switch => if number != 0 { "yes" } else { "no" }.to_owned(),
@@ -114,7 +113,6 @@ impl ValueFormat {
     }
 
     /// A short description of valid values, for `--help` and the documentation.
-    #[must_use]
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Switch => "yes or no".to_owned(),

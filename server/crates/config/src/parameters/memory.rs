@@ -42,7 +42,6 @@ fn read_keep_setting(text: &str) -> Result<EvictionExemptions, String> {
 
 impl Settings {
     /// The setting `keep`, as `CONFIG GET` shows it.
-    #[must_use]
     pub fn keep_text(&self) -> String {
         let EvictionExemptions { databases, prefixes } = &self.keep;
         let databases = (*databases != 0).then(|| show_databases(WholeDatabases::from_bits(*databases)));

@@ -137,19 +137,16 @@ impl Parameter {
     }
 
     /// Whether the parameter's value lives in the cluster's catalog: as a shared setting, or as users.
-    #[must_use]
     pub fn is_in_catalog(&self) -> bool {
         self.is_cluster_wide || ["requirepass", "user"].contains(&self.name)
     }
 
     /// Whether the parameter has no effect, and is accepted only because clients set it.
-    #[must_use]
     pub(crate) fn has_no_effect(&self) -> bool {
         matches!(self.access, Accessors::Accepted { .. })
     }
 
     /// Whether this parameter has no effect but was set to a non-default value, which deserves a warning.
-    #[must_use]
     pub fn is_set_without_effect(&self, settings: &Settings) -> bool {
         match self.access {
             Accessors::Accepted { default } => settings.accepted.get(self.name).is_some_and(|value| value != default),
@@ -158,7 +155,6 @@ impl Parameter {
     }
 
     /// The value in force, as `CONFIG GET` returns it.
-    #[must_use]
     pub fn get(&self, settings: &Settings) -> String {
         match &self.access {
             Accessors::Number { get, .. } => self.form.show(get(settings)),
@@ -171,7 +167,6 @@ impl Parameter {
 
     /// The current value as text for the cluster's catalog, where durations are plain numbers of ms. The format must
     /// not change, because nodes of different releases compare hashes of it.
-    #[must_use]
     pub fn get_for_catalog(&self, settings: &Settings) -> String {
         let shown = self.get(settings);
         sizes::parse_duration_ms(&shown).filter(|_| self.form.is_duration()).map_or(shown, |ms| ms.to_string())
@@ -179,7 +174,6 @@ impl Parameter {
 
     /// Reads a bare number as ms, and returns it with a unit: `5000` becomes `5s`. `None` if the parameter is not a
     /// duration, or the value is 0 or not a bare number.
-    #[must_use]
     pub fn add_missing_duration_unit(&self, value: &str) -> Option<String> {
         value.parse().ok().filter(|_| self.form.is_duration() && value != "0").map(sizes::show_duration)
     }
@@ -232,7 +226,6 @@ pub fn all() -> impl Iterator<Item = &'static Parameter> {
 }
 
 /// The parameter with this name or alias, ignoring case.
-#[must_use]
 pub fn lookup(name: &str) -> Option<&'static Parameter> {
     all().find(|parameter| parameter.names().any(|known| known.eq_ignore_ascii_case(name)))
 }

@@ -168,7 +168,6 @@ pub struct Audit {
 
 impl Audit {
     /// A log that follows changes of the settings.
-    #[must_use]
     pub(crate) fn new(settings: &SettingsCell) -> Arc<Self> {
         let (lines, queue) = mpsc::channel(QUEUED_LINES_MAX);
         let audit = Arc::new(Self {
@@ -192,14 +191,12 @@ impl Audit {
 
     /// Whether there is an audit log.
     #[inline]
-    #[must_use]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Relaxed)
     }
 
     /// Returns the name of a denied key, channel or database, truncated for [`Event::Denied`]. `None` if
     /// `audit-log-keys` is off.
-    #[must_use]
     pub(crate) fn denied_object_if_enabled(&self, object: &str) -> Option<String> {
         self.shows_keys.load(Relaxed).then(|| truncate_for_audit(object).to_owned())
     }
@@ -262,7 +259,6 @@ fn to_json_line(event: &Event<'_>) -> String {
 }
 
 /// Truncates a text to `TEXT_LEN_MAX` bytes.
-#[must_use]
 pub fn truncate_for_audit(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_LEN_MAX)]
 }

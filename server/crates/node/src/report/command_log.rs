@@ -81,13 +81,11 @@ impl CommandLog {
     }
 
     /// The latest entries.
-    #[must_use]
     pub fn newest(&self, count: usize) -> Vec<LoggedCommand> {
         self.inner.lock().entries.iter().take(count).cloned().collect()
     }
 
     /// The number of entries.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.inner.lock().entries.len()
     }

@@ -55,13 +55,11 @@ impl Default for Distribution {
 
 impl Distribution {
     /// The number of values.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
     /// Returns the distribution of the values that were recorded after the snapshot `before`.
-    #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         Self {
             counts: self.counts.iter().zip(&before.counts).map(|(now, before)| now.saturating_sub(*before)).collect(),
@@ -69,7 +67,6 @@ impl Distribution {
     }
 
     /// The value in µs that `percentile` percent of the values do not exceed.
-    #[must_use]
     pub fn percentile_us(&self, percentile: f64) -> f64 {
         let total = self.count();
         let rank = ((percentile / 100.0 * total as f64).ceil() as u64).clamp(1, total.max(1));
@@ -85,7 +82,6 @@ impl Distribution {
 
     /// The number of values between each of the ascending `bounds_us` (µs) and the previous one. The last element is
     /// the number of values above all bounds.
-    #[must_use]
     pub fn counts_between_bounds_us(&self, bounds_us: &[u64]) -> Vec<u64> {
         let mut counts = vec![0; bounds_us.len() + 1];
         for (bucket, count) in self.counts.iter().enumerate() {
@@ -97,7 +93,6 @@ impl Distribution {
 
     /// Pairs of a power of two in µs and the number of values up to it, for `LATENCY HISTOGRAM`. The counts are
     /// cumulative, and run from the first non-empty bucket to the last.
-    #[must_use]
     pub fn cumulative_counts_by_power_of_two_us(&self) -> Vec<(u64, u64)> {
         let total = self.count();
         let mut pairs: Vec<(u64, u64)> = Vec::new();

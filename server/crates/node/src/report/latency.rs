@@ -56,13 +56,11 @@ impl LatencyMonitor {
     }
 
     /// All kinds with samples.
-    #[must_use]
     pub fn all(&self) -> Vec<(&'static str, EventHistory)> {
         self.events.lock().iter().map(|(kind, event)| (*kind, event.clone())).collect()
     }
 
     /// The events of one kind.
-    #[must_use]
     pub fn get(&self, kind: &str) -> Option<EventHistory> {
         self.events.lock().get(kind).cloned()
     }

@@ -25,7 +25,6 @@ impl Counter {
     }
 
     /// The count.
-    #[must_use]
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
@@ -218,7 +217,6 @@ impl WorkerStats {
     }
 
     /// Errors by code.
-    #[must_use]
     pub fn errors(&self) -> Vec<(String, u64)> {
         self.errors.lock().iter().map(|(code, count)| (code.clone(), *count)).collect()
     }
@@ -258,13 +256,11 @@ impl Stats {
 
     /// The distribution of one command's execution times, over all workers. `slot` is an index into
     /// `WorkerStats::commands`. `None`: no time was recorded.
-    #[must_use]
     pub fn latency_of_command(&self, slot: usize) -> Option<Distribution> {
         Some(self.latency_of_commands(slot..slot + 1)).filter(|sum| sum.count() > 0)
     }
 
     /// The distribution of execution times for a range of indexes into `WorkerStats::commands`, over all workers.
-    #[must_use]
     pub fn latency_of_commands(&self, slots: std::ops::Range<usize>) -> Distribution {
         let mut sum = Distribution::default();
         for worker in self.workers() {
@@ -286,7 +282,6 @@ impl Stats {
     }
 
     /// The counters of each worker.
-    #[must_use]
     pub fn workers(&self) -> Vec<Arc<CachePadded<WorkerStats>>> {
         self.workers.lock().clone()
     }

@@ -31,27 +31,23 @@ pub enum PortKind {
 impl Caller {
     /// Whether the requests come from an entry node, which has already checked them.
     #[inline]
-    #[must_use]
     pub const fn is_node(self) -> bool {
         matches!(self, Self::Node | Self::Link)
     }
 
     /// Whether requests for slots of other nodes get `MOVED`.
     #[inline]
-    #[must_use]
     pub const fn is_redirected(self) -> bool {
         matches!(self, Self::Client(PortKind::Redirect | PortKind::Replica) | Self::Embedding)
     }
 
     /// Whether the client is connected to the sentinel port, where this node appears as a Sentinel.
     #[inline]
-    #[must_use]
     pub const fn is_on_sentinel_port(self) -> bool {
         matches!(self, Self::Client(PortKind::Sentinel))
     }
 
     /// Whether the client is connected to the replica port, where this node appears as a replica.
-    #[must_use]
     pub const fn is_on_replica_port(self) -> bool {
         matches!(self, Self::Client(PortKind::Replica))
     }

@@ -15,7 +15,6 @@ use super::{
 
 impl Session {
     /// The state of a client that has just connected. Its user is the default one, until it logs in.
-    #[must_use]
     pub fn for_new_connection(client: Arc<Client>, port: PortKind, users: &Users) -> Self {
         let mut session = Self::new(client, Caller::Client(port));
         session.log_out(users);
@@ -34,7 +33,6 @@ impl Session {
 
     /// A temporary session with the permissions of a logged-in client. Used while a long script holds up the task that
     /// has the client's own session.
-    #[must_use]
     pub fn stand_in_for_client(client: Arc<Client>, users: &Users) -> Self {
         let name = client.facts().user.clone();
         let mut session = Self::new(client, Caller::Client(PortKind::Main));

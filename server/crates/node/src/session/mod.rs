@@ -229,7 +229,6 @@ impl Session {
     }
 
     /// A new session. A client's session needs a user, too: see [`Session::for_new_connection`].
-    #[must_use]
     pub fn new(client: Arc<Client>, caller: Caller) -> Self {
         let is_authenticated = !matches!(caller, Caller::Client(_));
         Self {
@@ -337,7 +336,6 @@ impl Session {
 
     /// Whether only commands about subscriptions are allowed. In RESP2 a client cannot distinguish messages from other
     /// replies.
-    #[must_use]
     pub fn is_resp2_subscriber(&self) -> bool {
         self.pushes.subscriptions.is_some() && self.resp == RespVersion::V2
     }

@@ -47,19 +47,16 @@ impl Transaction {
     }
 
     /// Heap bytes of the queued commands.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Whether one of the commands has any of these flags.
-    #[must_use]
     pub fn has_command_with_any_flag(&self, flags: Flags) -> bool {
         self.specs().any(|(spec, _)| spec.flags.intersects(flags))
     }
 
     /// The number of queued commands.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.queued.len()
     }

@@ -151,7 +151,6 @@ pub struct AccessRecords {
 
 impl AccessRecords {
     /// Empty records, which follow changes of the settings.
-    #[must_use]
     pub(crate) fn new(settings: &SettingsCell) -> Self {
         Self { log: AclLog::default(), audit: Audit::new(settings), failed_logins: Mutex::default() }
     }

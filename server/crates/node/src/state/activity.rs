@@ -55,26 +55,22 @@ pub struct Activity {
 
 impl Activity {
     /// Whether the node is idle, so that its background timers tick only about once a second.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.quiet_rounds.load(Acquire) == QUIET_ROUNDS_UNTIL_IDLE
     }
 
     /// Whether there was no activity since the idle timer last fired, which it does about once a second.
     #[inline]
-    #[must_use]
     pub fn is_quiet_this_round(&self) -> bool {
         self.quiet_rounds.load(Acquire) > 0
     }
 
     /// The time since the node last woke up, in ms. 0 while it is idle.
-    #[must_use]
     pub fn awake_ms(&self, now_boot_ms: u64) -> u64 {
         if self.is_idle() { 0 } else { now_boot_ms.saturating_sub(self.woken_ms.load(Relaxed)) }
     }
 
     /// Returns a timer that ticks every `period` while the node is awake, and about once a second while it is idle.
-    #[must_use]
     pub fn ticks(&self, period: Duration) -> IdleAwareInterval<'_> {
         let mut interval = interval(period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -73,7 +73,6 @@ pub struct BlockedCommand {
 
 impl BlockedCommand {
     /// Whether this node owns the slots of all keys of the command, including BLMOVE's destination.
-    #[must_use]
     pub fn are_keys_local(&self, node: &Node) -> bool {
         let (db, mut is_local) = (node.store.database(self.command_context.db), true);
         for_each_slot(db, command::spec(self.command), &self.args.as_args(), |slot| {
@@ -183,20 +182,17 @@ impl BlockedCommands {
     }
 
     /// The number of blocked commands.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.by_ticket.len()
     }
 
     /// Whether no command is blocked.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_ticket.is_empty()
     }
 
     /// Returns the number of distinct keys that commands wait for, and the number of those whose deletion wakes a
     /// command.
-    #[must_use]
     pub fn count_keys(&self) -> (usize, usize) {
         let all: Vec<Arc<BlockedCommand>> = self.by_ticket.iter().map(|entry| entry.value().clone()).collect();
         let mut needed: HashMap<(usize, &[u8]), bool> = HashMap::new();
@@ -334,7 +330,6 @@ impl BlockedHandle {
 
     /// Whether another thread is running the command again, or has produced its reply. The client's mailbox may then
     /// hold push messages that the command has caused. They must not be sent before the reply.
-    #[must_use]
     pub fn is_being_served(&self) -> bool {
         self.waiting.answer.try_lock().is_none_or(|answer| answer.is_none())
     }
@@ -362,19 +357,16 @@ impl BlockedHandle {
 
     /// Whether further input from the client unblocks the command. True for a read that waits for another client to
     /// load its key from the origin.
-    #[must_use]
     pub fn ends_on_client_input(&self) -> bool {
         self.waiting.load.is_some()
     }
 
     /// The command's position among blocked clients. It is passed to the next owner if the slot moves.
-    #[must_use]
     pub fn queue_position(&self) -> u64 {
         self.waiting.turn
     }
 
     /// Whether this node owns the slots of all keys of the command.
-    #[must_use]
     pub fn are_keys_local(&self, node: &Node) -> bool {
         !node.cluster.routing.is_clustered() || self.waiting.are_keys_local(node)
     }
@@ -388,7 +380,6 @@ impl BlockedHandle {
 
     /// Withdraws the command without a reply, because one of its keys now belongs to another node. Returns `false` if a
     /// reply is on its way.
-    #[must_use]
     pub fn withdraw(&self, node: &Node) -> bool {
         if self.waiting.answer.lock().take().is_none() {
             return false;
@@ -400,14 +391,12 @@ impl BlockedHandle {
 
     /// Whether another node must get the command as [`BlockedHandle::encode_request`] encodes it, and not as the client
     /// has sent it.
-    #[must_use]
     pub fn has_rewritten_args(&self) -> bool {
         self.waiting.has_rewritten_args
     }
 
     /// Encodes the command as a request with `rest_ms` as its timeout. A read that waits for a load is encoded
     /// unchanged.
-    #[must_use]
     pub fn encode_request(&self, rest_ms: Option<u64>) -> Vec<u8> {
         if self.ends_on_client_input() {
             let mut request = Vec::new();

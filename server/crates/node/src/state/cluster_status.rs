@@ -27,14 +27,12 @@ pub struct KeyCounts {
 
 impl Node {
     /// The cluster's status as this node knows it.
-    #[must_use]
     pub fn cluster_status(&self) -> Arc<ClusterStatus> {
         status::with_current_owners(self.cluster.status(&self.settings.load()), &self.cluster.routing)
     }
 
     /// The cluster's status, with this node's current reads, memory, problems and hints. `keys` is the number of keys
     /// in slots that it owns.
-    #[must_use]
     pub fn cluster_status_with_own_stats(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
         let present = self.cluster.standalone_status(&self.settings.load());
@@ -71,7 +69,6 @@ impl Node {
     }
 
     /// This node's lookups of keys.
-    #[must_use]
     pub fn hits_and_misses(&self) -> HitsAndMisses {
         HitsAndMisses {
             hits: self.stats.sum(|worker| worker.hits.get()),
@@ -81,7 +78,6 @@ impl Node {
 
     /// The number of keys on this node, in all databases. Locks one shard after the other, so the caller must not have
     /// locked any. If a long command has locked a shard, returns the previous counts.
-    #[must_use]
     pub fn count_keys(&self) -> KeyCounts {
         let counted = self.try_count_keys();
         let mut known = self.key_counts.lock();
@@ -105,7 +101,6 @@ impl Node {
 
     /// Whether the node should get requests: it has the catalog and its share of the data, may write, and is not
     /// stalled, loading or about to stop.
-    #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.shutdown.is_cancelled()
             && self.progress.stall_duration().is_none()

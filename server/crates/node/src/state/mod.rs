@@ -131,7 +131,6 @@ impl Node {
     }
 
     /// A node with an empty store, and without threads and sockets.
-    #[must_use]
     pub fn new(settings: Settings) -> Arc<Self> {
         let memory = Arc::new(rondache_memory::Memory::default());
         let _visit = memory.meter_current_thread();
@@ -280,7 +279,6 @@ impl Node {
     }
 
     /// The number of clients that are blocked, or delayed by CLIENT PAUSE.
-    #[must_use]
     pub fn blocked_clients(&self) -> usize {
         self.blocked.len() + self.pause.paused_client_count()
     }

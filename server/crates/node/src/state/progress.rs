@@ -97,7 +97,6 @@ impl WorkerProgress {
     }
 
     /// How much the process has been held up lately.
-    #[must_use]
     pub fn pace(&self) -> Pace {
         match self.delay_ms.load(Relaxed) {
             ..SLOW_DELAY_MS => Pace::Normal,
@@ -118,7 +117,6 @@ impl WorkerProgress {
     }
 
     /// For how long a worker has been stalled. `None`: all make progress.
-    #[must_use]
     pub fn stall_duration(&self) -> Option<Duration> {
         Some(self.stalled_ms.load(Relaxed)).filter(|ms| *ms > 0).map(Duration::from_millis)
     }
@@ -126,14 +124,12 @@ impl WorkerProgress {
 
 impl Node {
     /// Whether a worker has missed its last heartbeats. It misses none while the node is idle.
-    #[must_use]
     pub fn is_worker_unresponsive(&self, beat_ms: &AtomicU64, now_boot_ms: u64) -> bool {
         let silent_ms = now_boot_ms.saturating_sub(beat_ms.load(Relaxed));
         silent_ms.min(self.activity.awake_ms(now_boot_ms)) > UNRESPONSIVE_AFTER_MS
     }
 
     /// Whether neither the process nor one of its workers is being held up.
-    #[must_use]
     pub fn runs_well(&self, now_boot_ms: u64) -> bool {
         let is_unresponsive = |worker: &WatchedWorker| self.is_worker_unresponsive(&worker.beat_ms, now_boot_ms);
 
@@ -143,7 +139,6 @@ impl Node {
     }
 
     /// Whether the node takes no part in its cluster, because it is too slow. It takes part again in order to leave.
-    #[must_use]
     pub fn is_withdrawn(&self) -> bool {
         self.progress.is_withdrawn.load(Relaxed) && !self.cluster.control.is_leaving() && !self.shutdown.is_cancelled()
     }

@@ -8,7 +8,6 @@ use rondache_system::clock::{self, simulated};
 use tokio::time::Instant;
 
 /// The current time, for [`sleep_until`].
-#[must_use]
 pub fn now() -> Instant {
     #[cfg(feature = "testing")]
     if simulated::times().is_some() {

@@ -64,7 +64,6 @@ impl UnackedWrite {
     }
 
     /// Makes the write wait for all of its replicas, but only as long as they are replicas.
-    #[must_use]
     pub fn for_lagging_replicas(self) -> Self {
         Self { wanted: self.replicas.len(), is_optional: true, ..self }
     }

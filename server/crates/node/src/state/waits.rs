@@ -34,7 +34,6 @@ impl WaitCause {
     pub const ALL: [Self; 5] = [Self::CpuQuota, Self::MemoryLimit, Self::KeptKeys, Self::Freeing, Self::Locks];
 
     /// The name in INFO and in the metrics.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::CpuQuota => "cpu_quota",
@@ -73,7 +72,6 @@ impl WaitCause {
 
 impl Node {
     /// How long requests have waited for this cause since the start of the node, or of its container.
-    #[must_use]
     pub fn wait_time(&self, cause: WaitCause) -> Duration {
         match cause {
             WaitCause::CpuQuota => quota::current().map_or(Duration::ZERO, |quota| quota.throttled),
@@ -96,7 +94,6 @@ pub struct WaitMonitor {
 
 impl WaitMonitor {
     /// A monitor that ignores the waits so far.
-    #[must_use]
     pub fn new(node: &Node, cause: WaitCause) -> Self {
         Self { cause, total: node.wait_time(cause), harmful_checks: 0 }
     }

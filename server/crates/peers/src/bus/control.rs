@@ -111,7 +111,6 @@ pub struct ClusterDescription {
 
 impl ClusterDescription {
     /// When two clusters merge, the one with the higher priority absorbs the other: the larger one, else the older one.
-    #[must_use]
     pub(crate) fn merge_priority(&self) -> impl Ord + use<> {
         (self.counted, Reverse(self.oldest.generation), self.facts.id.0)
     }

@@ -54,7 +54,6 @@ pub(crate) struct ClusterKeyring(Vec<(ClusterKey, CancellationToken)>);
 
 impl ClusterKeyring {
     /// Returns all keys: one, or two while the secret is being rotated.
-    #[must_use]
     pub(crate) fn all(&self) -> Vec<ClusterKey> {
         self.0.iter().map(|(key, _)| key.clone()).collect()
     }
@@ -92,7 +91,6 @@ impl fmt::Debug for Credentials {
 
 impl Credentials {
     /// The credentials of a node that is not in a cluster yet. A name that is too long is truncated.
-    #[must_use]
     pub fn new(identity: Identity, cluster_name: &str, secret: &str, admits: AddressCheck) -> Self {
         let key = ClusterKey::new(truncate_name(cluster_name), secret);
         let keys = watch::Sender::new(ClusterKeyring(vec![(key, CancellationToken::new())]));
@@ -109,7 +107,6 @@ impl Credentials {
     }
 
     /// Sets the node's `suspicion-timeout`, for [`Credentials::extend_timeout`].
-    #[must_use]
     pub(crate) fn with_suspicion_timeout(self, suspicion: Duration) -> Self {
         Self { extra_time: suspicion.saturating_sub(GossipSettings::default().suspicion).min(EXTRA_TIME_MAX), ..self }
     }
@@ -117,7 +114,6 @@ impl Credentials {
     /// Extends the timeout of a handshake with a member by the amount that `suspicion-timeout` is above its default,
     /// because a member whose handshakes time out is declared dead. The timeouts of TCP stay, so that a broken network
     /// is noticed early.
-    #[must_use]
     pub fn extend_timeout(&self, by_default: Duration) -> Duration {
         by_default + self.extra_time
     }
@@ -157,7 +153,6 @@ impl Credentials {
     }
 
     /// Subscribes to changes of the keys that are derived from the cluster's secrets.
-    #[must_use]
     pub(crate) fn subscribe_to_keyring(&self) -> watch::Receiver<ClusterKeyring> {
         self.keys.subscribe()
     }
@@ -178,7 +173,6 @@ impl Credentials {
     }
 
     /// The node and its generation.
-    #[must_use]
     pub(crate) fn identity(&self) -> Identity {
         self.identity
     }
@@ -193,7 +187,6 @@ impl Credentials {
     }
 
     /// The cluster that the node is in, if any.
-    #[must_use]
     pub fn facts(&self) -> Option<ClusterFacts> {
         self.facts.get().copied()
     }
@@ -204,7 +197,6 @@ impl Credentials {
     }
 
     /// The node's credentials in a handshake.
-    #[must_use]
     pub(crate) fn handshake_params(&self) -> LocalCredentials {
         let (version, (min, max)) = *self.versions.borrow();
         LocalCredentials {
@@ -217,7 +209,6 @@ impl Credentials {
 }
 
 /// `name`, truncated to the length that other nodes accept.
-#[must_use]
 pub(crate) fn truncate_name(name: &str) -> &str {
     let mut end = name.len().min(NAME_LEN_MAX);
     while !name.is_char_boundary(end) {

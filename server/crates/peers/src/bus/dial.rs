@@ -59,7 +59,6 @@ pub enum DialError {
 
 impl DialError {
     /// Whether the error is temporary, because one of the two nodes is still joining a cluster.
-    #[must_use]
     pub(crate) fn is_caused_by_joining(&self) -> bool {
         matches!(
             self,
@@ -71,7 +70,6 @@ impl DialError {
     }
 
     /// The kind of refusal, without its details. `None`: it is not a refusal.
-    #[must_use]
     pub(crate) fn refusal_kind(&self) -> Option<Discriminant<Refusal>> {
         match self {
             Self::Hello(HelloError::Refusing(refusal) | HelloError::Refused(refusal)) => Some(discriminant(refusal)),
@@ -80,13 +78,11 @@ impl DialError {
     }
 
     /// Whether the network between both nodes may be the cause.
-    #[must_use]
     pub(crate) fn is_network_error(&self) -> bool {
         matches!(self, Self::Connect(_) | Self::Broken(_) | Self::Timeout) && !self.proves_peer_is_gone()
     }
 
     /// Whether this proves that the expected node is not at that address: nothing listens there, or another node does.
-    #[must_use]
     pub(crate) fn proves_peer_is_gone(&self) -> bool {
         match self {
             Self::Connect(error) => error.kind() == io::ErrorKind::ConnectionRefused,

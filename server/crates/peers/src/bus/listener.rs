@@ -260,7 +260,6 @@ pub(crate) struct MessageReader {
 
 impl MessageReader {
     /// A reader that decodes only frames of `kind`.
-    #[must_use]
     pub(crate) fn new(kind: u8) -> Self {
         Self { kind, buf: Vec::new() }
     }

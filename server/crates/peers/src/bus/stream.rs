@@ -64,7 +64,6 @@ struct Cipher {
 
 impl BusStream {
     /// A connection whose further bytes are encrypted by `records`, if given.
-    #[must_use]
     pub fn new(tcp: TcpStream, records: Option<RecordCipher>) -> Self {
         let cipher = |records| {
             Box::new(Cipher { records, revoked: None, received: Vec::new(), opened: Vec::new(), unsent: Vec::new() })
@@ -86,7 +85,6 @@ impl BusStream {
     }
 
     /// The socket, for its options and addresses.
-    #[must_use]
     pub fn socket(&self) -> &TcpStream {
         &self.tcp
     }

@@ -32,7 +32,6 @@ impl Default for SlotsAwaitingReplicas {
 
 impl SlotsAwaitingReplicas {
     /// How many replicas a slot can have with the current members. 0 while the coordinator creates no replicas.
-    #[must_use]
     pub fn achievable_replica_count(&self) -> usize {
         self.achievable.load(Relaxed)
     }
@@ -44,7 +43,6 @@ impl SlotsAwaitingReplicas {
 
     /// Whether some replica is so far behind that writes wait for it.
     #[inline]
-    #[must_use]
     pub fn has_lagging_replica(&self) -> bool {
         self.has_lagging_replica.load(Relaxed)
     }
@@ -72,20 +70,17 @@ impl SlotsAwaitingReplicas {
 
     /// Whether writes wait for the slot's replicas.
     #[inline]
-    #[must_use]
     pub fn contains(&self, slot: u16) -> bool {
         self.words.get(usize::from(slot) / WORD_BITS).is_some_and(|word| word.load(Relaxed) & slot_bit_mask(slot) != 0)
     }
 
     /// Returns `true` only if no write waits for replicas. May return `false` spuriously.
     #[inline]
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.has_any.load(Relaxed)
     }
 
     /// The slots whose writes wait.
-    #[must_use]
     pub fn slots(&self) -> Vec<u16> {
         // Clear `has_any` before the scan, so that a slot inserted meanwhile is found now or by the next call.
         if !self.has_any.swap(false, Relaxed) {

@@ -85,7 +85,6 @@ impl FreezeGuard {
 
     /// Whether requests may run at `now_boot_ms`.
     #[inline]
-    #[must_use]
     pub fn may_run_requests(&self, now_boot_ms: u64) -> bool {
         self.gap_max_ms.load(Ordering::Acquire) == 0
             || !self.is_heartbeat_overdue(now_boot_ms)
@@ -94,7 +93,6 @@ impl FreezeGuard {
 
     /// When the latest freeze (a gap in the heartbeats) ended. Returns the current time while the heartbeat is still
     /// overdue, and 0 if there was no freeze.
-    #[must_use]
     pub fn gap_end_ms(&self, now_boot_ms: u64) -> u64 {
         if self.is_heartbeat_overdue(now_boot_ms) { now_boot_ms } else { self.gap_end_ms.load(Ordering::Acquire) }
     }
@@ -128,14 +126,12 @@ impl FreezeGuard {
 
     /// The latest time at which the node is known to have been away. Writes that may have arrived earlier are late.
     #[inline]
-    #[must_use]
     pub fn away_until_ms(&self) -> u64 {
         self.away_until_ms.load(Ordering::Acquire)
     }
 
     /// Whether the node was away after `since_ms`, also if its heartbeats have not resumed yet.
     #[inline]
-    #[must_use]
     pub fn was_away_since(&self, since_ms: u64, now_boot_ms: u64) -> bool {
         self.is_long_gap(self.beat_ms.load(Ordering::Acquire), now_boot_ms) || since_ms < self.away_until_ms()
     }
@@ -154,21 +150,18 @@ impl FreezeGuard {
     }
 
     /// Whether this node or another member has seemed to be held up after `since_ms`.
-    #[must_use]
     pub fn was_disrupted_since(&self, since_ms: u64) -> bool {
         since_ms < self.disrupted_ms.load(Ordering::Acquire)
     }
 
     /// Returns `true` once for each long freeze: a gap of more than twice `gap_max_ms` between heartbeats. Other
     /// members may have declared this node dead meanwhile. The freeze is also detected before the heartbeats resume.
-    #[must_use]
     pub fn take_long_gap(&self, now_boot_ms: u64) -> bool {
         let from_ms = self.long_gap_start_ms(now_boot_ms);
         self.reported_gap_started_ms.fetch_max(from_ms, Ordering::AcqRel) < from_ms
     }
 
     /// When the latest long gap began. 0: there was none.
-    #[must_use]
     pub fn long_gap_start_ms(&self, now_boot_ms: u64) -> u64 {
         let beat_ms = self.beat_ms.load(Ordering::Acquire);
         if self.is_long_gap(beat_ms, now_boot_ms) { beat_ms } else { self.long_gap_started_ms.load(Ordering::Acquire) }

@@ -108,7 +108,6 @@ impl Default for Routing {
 impl Routing {
     /// The node that executes the slot's commands.
     #[inline]
-    #[must_use]
     pub fn route(&self, slot: u16) -> Route {
         match self.words[usize::from(slot)].load(Ordering::Relaxed) & !IS_REPLICA_BIT {
             ROUTE_MINE => Route::Mine,
@@ -122,14 +121,12 @@ impl Routing {
 
     /// Whether this node executes the slot's commands.
     #[inline]
-    #[must_use]
     pub fn is_mine(&self, slot: u16) -> bool {
         self.words[usize::from(slot)].load(Ordering::Relaxed) & !IS_REPLICA_BIT == ROUTE_MINE
     }
 
     /// Whether this node is an in-sync replica of the slot.
     #[inline]
-    #[must_use]
     pub fn is_replica(&self, slot: u16) -> bool {
         self.words[usize::from(slot)].load(Ordering::Relaxed) & IS_REPLICA_BIT != 0
     }
@@ -149,7 +146,6 @@ impl Routing {
 
     /// Whether the node that the slot's route names may not serve the slot yet, or not any more. That node could send a
     /// redirected client back here.
-    #[must_use]
     pub fn is_in_transit(&self, slot: u16) -> bool {
         self.in_transit[usize::from(slot)].load(Ordering::Relaxed)
     }
@@ -178,7 +174,6 @@ impl Routing {
     /// Whether this node rejects writes and does not take over slots: `partition-policy` is `majority`, and it has no
     /// quorum.
     #[inline]
-    #[must_use]
     pub(crate) fn refuses_writes(&self) -> bool {
         self.refuses_writes.load(Ordering::Relaxed)
     }
@@ -209,7 +204,6 @@ impl Routing {
     }
 
     /// The number of published route changes so far. Pass it to [`Routing::wait_for_change`].
-    #[must_use]
     pub fn change_count(&self) -> u64 {
         self.changes.load(Ordering::Acquire)
     }
@@ -229,7 +223,6 @@ impl Routing {
 
     /// Whether this node has ever known another member. From then on requests are routed by their slots.
     #[inline]
-    #[must_use]
     pub fn is_clustered(&self) -> bool {
         self.is_clustered.load(Ordering::Relaxed)
     }
@@ -243,7 +236,6 @@ impl Routing {
     /// Whether this node is the only member, so that a command may use any keys. Otherwise a command may use several
     /// slots only if it can be split by slot, as MGET can.
     #[inline]
-    #[must_use]
     pub fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Relaxed)
     }
@@ -265,19 +257,16 @@ impl Routing {
     }
 
     /// The peer with that index.
-    #[must_use]
     pub fn peer(&self, index: PeerIndex) -> Option<Peer> {
         self.peers.read().get(usize::from(index.0)).cloned()
     }
 
     /// All peers by index, dead ones included.
-    #[must_use]
     pub fn peers(&self) -> Arc<Vec<Peer>> {
         self.peers.read().clone()
     }
 
     /// The bus addresses of all live peers except `left_out`.
-    #[must_use]
     pub fn bus_addrs_except(&self, left_out: &Identity) -> Vec<SocketAddr> {
         let peers = self.peers.read();
         let others = peers.iter().filter(|peer| !peer.is_dead && peer.identity != *left_out);
@@ -285,19 +274,16 @@ impl Routing {
     }
 
     /// Whether any other node is alive.
-    #[must_use]
     pub fn has_live_peers(&self) -> bool {
         self.peers.read().iter().any(|peer| !peer.is_dead)
     }
 
     /// A number that grows with each change of [`Routing::peers`].
-    #[must_use]
     pub fn peers_version(&self) -> u64 {
         self.peers_version.load(Ordering::Acquire)
     }
 
     /// The index of the peer with this node id and generation, if it is known.
-    #[must_use]
     pub fn index_of(&self, identity: &Identity) -> Option<PeerIndex> {
         let found = self.peers.read().iter().position(|peer| peer.identity == *identity)?;
         u16::try_from(found).ok().map(PeerIndex)

@@ -26,7 +26,6 @@ impl Default for ReadRoutes {
 impl ReadRoutes {
     /// The peer that serves reads of the slot. `None`: its owner.
     #[inline]
-    #[must_use]
     pub fn peer(&self, slot: u16) -> Option<PeerIndex> {
         let word = self.0.get(usize::from(slot)).map_or(READ_FROM_OWNER, |word| word.load(Relaxed));
         u16::try_from(word.checked_sub(1)?).ok().map(PeerIndex)

@@ -76,7 +76,6 @@ impl std::fmt::Debug for ClusterNet {
 
 impl ClusterNet {
     /// The latest view.
-    #[must_use]
     pub fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
     }

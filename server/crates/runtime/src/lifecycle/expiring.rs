@@ -68,7 +68,6 @@ struct TimeSliceOutcome {
 
 impl ExpiryRounds {
     /// A sweep that begins with the first shard.
-    #[must_use]
     pub fn new(node: &Node) -> Self {
         Self { sweeper: Sweeper::default(), stats: node.stats.register_worker() }
     }

@@ -49,7 +49,6 @@ const REPLY_BUFFER_RETAINED_MAX: usize = 64 * 1024;
 
 impl LocalNode {
     /// Access to the keys of `node`.
-    #[must_use]
     pub fn new(node: &Arc<Node>) -> Self {
         Self { node: node.clone(), idle_contexts: Arc::default() }
     }
@@ -58,7 +57,6 @@ impl LocalNode {
     /// Returns `false` if it refuses the request: another node owns the key or is about to, there is not exactly one
     /// key, the command may block, its reply may have to wait for a replica, or the node is paused, stopping or was just
     /// frozen.
-    #[must_use]
     pub fn execute(&self, name: &[u8], request: &[u8], reply: &mut Vec<u8>) -> bool {
         if !self.may_run(name) {
             return false;

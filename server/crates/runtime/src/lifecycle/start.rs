@@ -233,19 +233,16 @@ impl RunningNode {
     }
 
     /// The state that the node's threads share.
-    #[must_use]
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
 
     /// Access to the node's keys without a socket, for a service that embeds the node.
-    #[must_use]
     pub fn local(&self) -> LocalNode {
         LocalNode::new(&self.node)
     }
 
     /// The threads that serve clients and other nodes.
-    #[must_use]
     pub fn workers(&self) -> &Workers {
         &self.workers
     }
@@ -254,25 +251,21 @@ impl RunningNode {
     ///
     /// # Panics
     /// If the settings have no such port.
-    #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.plain.main[0]
     }
 
     /// All addresses for clients without TLS.
-    #[must_use]
     pub fn addrs(&self) -> &[SocketAddr] {
         &self.plain.main
     }
 
     /// All addresses for cluster clients without TLS.
-    #[must_use]
     pub fn redirect_addrs(&self) -> &[SocketAddr] {
         &self.plain.redirect
     }
 
     /// All addresses for clients with TLS.
-    #[must_use]
     pub fn tls_ports(&self) -> &ClientPorts {
         &self.tls
     }

@@ -480,7 +480,6 @@ pub struct SocketlessLink {
 
 impl SocketlessLink {
     /// A link without any traffic yet.
-    #[must_use]
     pub fn new(node: &Arc<Node>) -> Self {
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let client = node.clients.create_unregistered(nowhere, nowhere, 0);

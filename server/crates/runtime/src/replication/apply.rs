@@ -140,7 +140,6 @@ struct FrameApplier<'f, 'e, 's> {
 impl Applier {
     /// The applier of a stream from the node `from`. If `session` differs from that of the last connection, the owner
     /// has recreated the stream, and it starts from the beginning.
-    #[must_use]
     pub fn new(replication: &Arc<Replication>, from: Identity, stream: u16, session: u64) -> Self {
         let inbound = {
             let mut streams = replication.inbound.lock();
@@ -170,7 +169,6 @@ impl Applier {
     }
 
     /// The position of the last applied frame.
-    #[must_use]
     pub fn applied_position(&self) -> u64 {
         self.inbound.lock().applied
     }

@@ -101,7 +101,6 @@ pub struct ReplicationReceivers {
 impl Replication {
     /// Creates a node's replication state, without any replicas yet. `stream_count`: how many streams the node opens to
     /// each peer. The caller passes the number of workers.
-    #[must_use]
     pub fn new(node: Arc<Node>, stream_count: u16) -> (Arc<Self>, ReplicationReceivers) {
         let (events, events_out) = mpsc::unbounded_channel();
         let (opened, opened_out) = mpsc::unbounded_channel();
@@ -144,19 +143,16 @@ impl Replication {
     }
 
     /// How many streams this node opens to each peer.
-    #[must_use]
     pub(crate) fn stream_count(&self) -> u16 {
         self.stream_count
     }
 
     /// All streams to other nodes.
-    #[must_use]
     pub fn streams(&self) -> Vec<Arc<Outgoing>> {
         self.outgoing.read().values().flat_map(|streams| streams.iter().cloned()).collect()
     }
 
     /// The records and bytes in all streams that are not acknowledged, and the longest delay of any stream.
-    #[must_use]
     pub(crate) fn lag(&self, now_ms: u64) -> StreamLag {
         let lags = self.streams().into_iter().map(|stream| stream.lag(now_ms));
         lags.fold(StreamLag::default(), |worst, lag| StreamLag {
@@ -388,7 +384,6 @@ impl Replication {
     }
 
     /// The peers that must have no replicas of this node's slots for now.
-    #[must_use]
     pub fn unreachable_peers(&self) -> Vec<Identity> {
         self.lags.lock().on_probation()
     }

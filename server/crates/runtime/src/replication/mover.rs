@@ -93,7 +93,6 @@ pub struct Mover {
 
 impl Mover {
     /// An idle mover.
-    #[must_use]
     pub const fn new(replication: Arc<Replication>, now_ms: u64) -> Self {
         Self {
             replication,
@@ -324,7 +323,6 @@ impl Replication {
     }
 
     /// The number of slot copies in the mover's queue.
-    #[must_use]
     #[cfg(feature = "testing")]
     pub fn queued_slot_copy_count(&self) -> usize {
         self.fills.lock().len()
@@ -351,7 +349,6 @@ const BURST_MS: u64 = 100;
 
 impl TokenBucket {
     /// An empty bucket that fills from `now_ms` on.
-    #[must_use]
     pub(crate) const fn new(now_ms: u64) -> Self {
         Self { tokens: 0, filled_ms: now_ms }
     }

@@ -64,13 +64,11 @@ pub struct NodeStorage {
 
 impl NodeStorage {
     /// The storage of a node.
-    #[must_use]
     pub fn new(replication: Arc<Replication>) -> Self {
         Self::with_clock(replication, clock::unix_ms)
     }
 
     /// The storage of a node, which reads the Unix time from `now_ms`.
-    #[must_use]
     pub(crate) fn with_clock(replication: Arc<Replication>, now_ms: fn() -> u64) -> Self {
         Self {
             replication,

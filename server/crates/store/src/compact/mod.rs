@@ -156,7 +156,6 @@ pub struct Savings {
 
 impl Savings {
     /// The bytes that compression saves.
-    #[must_use]
     pub fn saved_bytes(&self) -> u64 {
         self.plain_bytes.saturating_sub(self.stored_bytes)
     }
@@ -180,13 +179,11 @@ impl Shared {
 
 impl Store {
     /// The length of the written values that wait for compression, in bytes.
-    #[must_use]
     pub fn compression_backlog_bytes(&self) -> u64 {
         self.compaction.written.backlog_bytes()
     }
 
     /// The present savings of compression.
-    #[must_use]
     pub fn savings(&self) -> Savings {
         let totals = &self.compaction.totals;
         Savings {
@@ -239,7 +236,6 @@ pub struct Compactor<'s> {
 
 impl<'s> Compactor<'s> {
     /// A compactor without a task and without dictionaries.
-    #[must_use]
     pub fn new(store: &'s Store, pages: &'s dyn DefragHints) -> Self {
         Self {
             store,
@@ -299,32 +295,27 @@ impl<'s> Compactor<'s> {
     }
 
     /// Whether a step has anything to do.
-    #[must_use]
     pub fn has_work(&self) -> bool {
         self.task.defragments || self.has_strings_to_compress()
     }
 
     /// Whether a pass has ended since the last [`Compactor::take_work`].
-    #[must_use]
     pub fn has_ended_pass(&self) -> bool {
         self.work.passes > 0
     }
 
     /// Whether compression has work left. Keys that were written since [`Compactor::assign`] do not count.
-    #[must_use]
     pub fn has_strings_to_compress(&self) -> bool {
         !self.pending.is_empty() || !self.found.is_empty() || self.is_searching()
     }
 
     /// Whether the walk is looking for strings to compress.
-    #[must_use]
     pub fn is_searching(&self) -> bool {
         self.search_passes_left > 0
     }
 
     /// Whether the walk should get all the time. If writes come faster than they are compressed, most new keys are
     /// evicted soon. The walk finds the keys that stay, so its work saves more.
-    #[must_use]
     pub fn prefers_walk(&self) -> bool {
         self.is_searching() && self.cursor.found * EFFICIENT_WALK_ONE_IN > self.cursor.visited
     }
@@ -380,7 +371,6 @@ impl<'s> Compactor<'s> {
     }
 
     /// The memory of the strings that were collected for the next training. At most about 1 MiB.
-    #[must_use]
     pub fn sample_bytes(&self) -> usize {
         self.families.sample_bytes()
     }

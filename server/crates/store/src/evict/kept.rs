@@ -24,19 +24,16 @@ pub struct KeptKeysMeter {
 
 impl KeptKeysMeter {
     /// The memory of all kept keys in bytes, summed from the latest measurement of each shard.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.total.0
     }
 
     /// The bytes that the kept keys would need more without compression.
-    #[must_use]
     pub fn saved_bytes(&self) -> u64 {
         self.total.2
     }
 
     /// About how many calls of `step` it takes to measure the whole store once.
-    #[must_use]
     pub fn steps_per_round(&self) -> u64 {
         self.total.1.max(self.partial.1).max(SHARDS as u64)
     }

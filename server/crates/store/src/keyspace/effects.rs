@@ -99,7 +99,6 @@ impl<'s> Keyspace<'s> {
     /// Whether effects are needed. Handlers check it before they build an expensive effect. A replica that applies
     /// effects records none.
     #[inline]
-    #[must_use]
     pub fn records_effects(&self) -> bool {
         self.store.records_effects() && self.command_context.role == ExpiryRole::Owner
     }
@@ -169,7 +168,6 @@ impl<'s> Keyspace<'s> {
     }
 
     /// The memory of the effects that wait for the end of the running transaction or script, in bytes.
-    #[must_use]
     pub fn pending_effect_bytes(&self) -> usize {
         self.effects.pending.memory_usage()
     }
@@ -277,7 +275,6 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether the slot's shard is locked, and one of its replicas has no memory for further writes.
-    #[must_use]
     pub fn has_replica_out_of_memory(&self, slot: u16) -> bool {
         let shard = usize::from(slot) % SHARDS;
         self.holds(shard) && self.shard(shard).has_replica_out_of_memory(slot)
@@ -285,7 +282,6 @@ impl<'s> Keyspace<'s> {
 
     /// Looks up whether a retried remote write, first sent `age_ms` ago, has already run. The slot's shard must be
     /// locked.
-    #[must_use]
     pub fn retry_status(&self, slot: u16, id: WriteId, age_ms: u32) -> RetryStatus {
         let tried_ms = self.options.retention.now_boot_ms.saturating_sub(u64::from(age_ms));
         let slots = self.shard(usize::from(slot) % SHARDS).slots.as_ref();

@@ -27,25 +27,21 @@ pub struct PrefixInvalidation {
 
 impl PrefixInvalidation {
     /// An invalidation that has not begun.
-    #[must_use]
     pub fn new(prefix: &[u8], slots: SlotMask) -> Self {
         Self { prefix: prefix.into(), shard: 0, position: None, slots, deleted: 0 }
     }
 
     /// The prefix of the keys to delete.
-    #[must_use]
     pub fn prefix(&self) -> &[u8] {
         &self.prefix
     }
 
     /// The number of deleted keys.
-    #[must_use]
     pub fn deleted_count(&self) -> u64 {
         self.deleted
     }
 
     /// The slots whose matching keys this node has deleted. Final only after the last step.
-    #[must_use]
     pub fn covered_slots(&self) -> &SlotMask {
         &self.slots
     }

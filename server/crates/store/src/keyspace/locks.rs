@@ -198,7 +198,6 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether the shard is locked by this keyspace.
-    #[must_use]
     pub fn holds(&self, shard: usize) -> bool {
         match &self.locks.held {
             HeldShards::None => false,

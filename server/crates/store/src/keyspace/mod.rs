@@ -103,7 +103,6 @@ pub struct CommandContext {
 
 impl CommandContext {
     /// The context for work that no client requested, in database 0. `now_ms` is a Unix time.
-    #[must_use]
     pub const fn background_at(now_ms: u64) -> Self {
         let (role, reader) = (ExpiryRole::Owner, ReadingClient::NON_WAITING);
         Self { db: 0, now_ms, client_id: 0, touch: false, role, write_id: None, reader }
@@ -193,14 +192,12 @@ pub struct Keyspace<'s> {
 
 impl<'s> Keyspace<'s> {
     /// Access to `store` with the default options, without a locked shard.
-    #[must_use]
     pub fn new(store: &'s Store, observer: &'s dyn Observer, command_context: CommandContext) -> Self {
         Self::with_options(store, observer, command_context, Options::default())
     }
 
     /// Access to `store`, without a locked shard.
     #[inline]
-    #[must_use]
     pub fn with_options(
         store: &'s Store,
         observer: &'s dyn Observer,
@@ -231,13 +228,11 @@ impl<'s> Keyspace<'s> {
 
     /// The context of the running command.
     #[inline]
-    #[must_use]
     pub fn command_context(&self) -> &CommandContext {
         &self.command_context
     }
 
     /// The options that apply to all commands of this keyspace.
-    #[must_use]
     pub fn options(&self) -> &Options<'s> {
         &self.options
     }
@@ -258,7 +253,6 @@ impl<'s> Keyspace<'s> {
 
     /// The number of changes to keys since the last `take_counts`.
     #[inline]
-    #[must_use]
     pub fn change_count(&self) -> u64 {
         self.counts.changes
     }
@@ -280,21 +274,18 @@ impl<'s> Keyspace<'s> {
     }
 
     /// The underlying store.
-    #[must_use]
     pub fn store(&self) -> &'s Store {
         self.store
     }
 
     /// Computes hash and slot of a key in the selected database.
     #[inline]
-    #[must_use]
     pub fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         self.store.key(self.command_context.db, bytes)
     }
 
     /// The selected database.
     #[inline]
-    #[must_use]
     pub fn database(&self) -> Database {
         self.store.database(self.command_context.db)
     }
@@ -306,7 +297,6 @@ impl<'s> Keyspace<'s> {
     }
 
     /// The time of the running command (Unix time in ms).
-    #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.command_context.now_ms
     }
@@ -512,7 +502,6 @@ impl<'s> Keyspace<'s> {
 
     /// The entry of `key`, unless it has expired. Counts as an access if `touch` is set, but never as a hit or a miss.
     #[inline(always)]
-    #[must_use]
     pub fn lookup_uncounted(&self, key: &Key<'_>, touch: bool) -> Option<EntryRef<'_>> {
         let table = &self.db(key)?.table;
         let place = table.find(key.hash, key.bytes)?;
@@ -561,26 +550,22 @@ impl<'s> Keyspace<'s> {
     }
 
     /// The key's type. Does not count as an access.
-    #[must_use]
     pub fn kind(&self, key: &Key<'_>) -> Option<Kind> {
         self.peek(key).map(|entry| entry.value().kind())
     }
 
     /// Whether the key exists. Does not count as an access.
-    #[must_use]
     pub fn exists(&self, key: &Key<'_>) -> bool {
         self.peek(key).is_some()
     }
 
     /// The key's entry, even if it has expired.
-    #[must_use]
     pub fn peek_including_expired(&self, key: &Key<'_>) -> Option<EntryRef<'_>> {
         let table = &self.db(key)?.table;
         table.find(key.hash, key.bytes).map(|place| table.entry(place))
     }
 
     /// When the key expires (Unix time in ms). `None`: there is no such key. `Some(None)`: it never expires.
-    #[must_use]
     pub fn deadline_ms(&self, key: &Key<'_>) -> Option<Option<u64>> {
         self.peek(key).map(EntryRef::deadline_ms)
     }
@@ -668,7 +653,6 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether a read has found an expired key since the last [`Keyspace::delete_found_expired`].
-    #[must_use]
     pub fn has_found_expired(&self) -> bool {
         self.lookups.found_expired.get()
     }
@@ -691,13 +675,11 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether [`Keyspace::take_ready_keys`] would return any key.
-    #[must_use]
     pub fn has_ready_keys(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// The counts since they were last taken, apart from hits and misses.
-    #[must_use]
     pub fn counts(&self) -> KeyspaceCounts {
         self.counts
     }

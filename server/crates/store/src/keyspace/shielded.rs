@@ -117,7 +117,6 @@ impl Shield<'_> {
 impl<'s> Keyspace<'s> {
     /// Whether the shield is on: a rule protects some keys, or a client has used lease tokens.
     #[inline]
-    #[must_use]
     pub fn is_shielding(&self) -> bool {
         self.shield.due_window_ms != 0
     }
@@ -125,7 +124,6 @@ impl<'s> Keyspace<'s> {
     /// Whether the shield may change a read's reply, because the key is missing, near expiry or possibly outdated. Also
     /// counts a sample of the hits for the key's rule.
     #[inline]
-    #[must_use]
     pub fn may_shield_change_reply(&self, key: &Key<'_>, found: Option<EntryRef<'_>>) -> bool {
         if !self.is_shielding() {
             return false;
@@ -415,20 +413,17 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether SET NX may replace the present value: it is due or possibly outdated, and a client is loading the key.
-    #[must_use]
     pub fn is_being_reloaded(&mut self, key: &Key<'_>) -> bool {
         self.state_if_reloading(key).is_some()
     }
 
     /// Whether a client is reloading the key because its value is due, not because it may be outdated.
-    #[must_use]
     pub fn is_being_reloaded_because_due(&mut self, key: &Key<'_>) -> bool {
         self.state_if_reloading(key) == Some(KeyState::Due)
     }
 
     /// Whether a client may be loading a protected key. If so, a SET NX stores a loaded value rather than taking a
     /// lock.
-    #[must_use]
     pub fn may_be_loading(&mut self, key: &Key<'_>) -> bool {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
         self.load_record_mut(key).is_some_and(|load| load.may_be_loading_string(rule.effective_times().lease_ms, now))
@@ -547,7 +542,6 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the deadline to set when a client asks for `wanted_ms`. The TTL of a possibly outdated value cannot be
     /// extended.
-    #[must_use]
     pub fn allowed_deadline_ms(&self, key: &Key<'_>, wanted_ms: Option<u64>) -> Option<u64> {
         if !self.is_shielding() {
             return wanted_ms;
@@ -637,7 +631,6 @@ impl<'s> Keyspace<'s> {
     }
 
     /// The token of the lease that [`Keyspace::fetch`] has just given.
-    #[must_use]
     pub fn lease_token(&mut self, key: &Key<'_>) -> Option<Token> {
         self.load_record_mut(key).map(|load| load.token())
     }

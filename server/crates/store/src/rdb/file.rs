@@ -109,7 +109,6 @@ pub struct FileError {
 }
 
 /// Quotes, escapes and truncates a key for an error message.
-#[must_use]
 pub fn quote_key(key: &[u8]) -> String {
     const LEN_MAX: usize = 100;
     format!("'{}{}'", key[..key.len().min(LEN_MAX)].escape_ascii(), if key.len() > LEN_MAX { "…" } else { "" })
@@ -278,7 +277,6 @@ pub struct RecordBuffer {
 
 impl RecordBuffer {
     /// The length of the encoded records in bytes.
-    #[must_use]
     pub fn bytes_len(&self) -> usize {
         self.bytes.len()
     }
@@ -392,7 +390,6 @@ impl<W: Write> Writer<W> {
     }
 
     /// The number of keys written so far.
-    #[must_use]
     pub fn key_count(&self) -> u64 {
         self.keys
     }

@@ -101,7 +101,6 @@ pub enum RestoredValue<'a> {
 
 impl RestoredValue<'_> {
     /// Borrows the decoded value as a `Value`.
-    #[must_use]
     pub fn as_value(&self) -> Value<'_> {
         match self {
             Self::String(bytes) => Value::String(StringRef::Whole(bytes)),
@@ -111,14 +110,12 @@ impl RestoredValue<'_> {
 }
 
 /// Encodes a value as a DUMP payload. Leaves out fields that have expired by `now_ms`. `None` if nothing remains.
-#[must_use]
 pub fn dump(value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
     encode_payload(value, Format::Valkey, VERSION, now_ms)
 }
 
 /// As [`dump`], for RESTORE on another server. Uses that server's format, and labels the payload with the oldest RDB
 /// version that supports the value's type, but at least with that of Redis 5.
-#[must_use]
 pub fn dump_in_format(format: Format, value: Value<'_>, now_ms: u64) -> Option<Vec<u8>> {
     encode_payload(value, format, VERSION_OF_PLAIN_TYPES, now_ms)
 }
@@ -147,7 +144,6 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
 
 /// Relabels a payload from a newer Redis or Valkey with the latest known version, so that only its type byte decides
 /// whether it can be read. Returns `None` if the version is already known or the payload is corrupt.
-#[must_use]
 pub fn relabel_unknown_version(payload: &[u8]) -> Option<Vec<u8>> {
     let (checked, checksum) = payload.split_last_chunk::<8>()?;
     let (body, version) = checked.split_last_chunk::<2>()?;
@@ -161,13 +157,11 @@ pub fn relabel_unknown_version(payload: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Whether a payload has a stream.
-#[must_use]
 pub fn is_stream(payload: &[u8]) -> bool {
     matches!(payload, [kind::STREAM | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5, ..])
 }
 
 /// Whether a payload has a hash whose fields have deadlines.
-#[must_use]
 pub fn has_field_deadlines(payload: &[u8]) -> bool {
     matches!(payload, [kind::HASH_DEADLINES_PRE_GA..=kind::HASH_DEADLINES_LISTPACK, ..])
 }

@@ -169,7 +169,6 @@ pub fn digest_value(entry: EntryRef<'_>, now_ms: u64) -> u128 {
 impl RestoredValue<'_> {
     /// A digest that is the same for equal values from any server. It covers the deadlines of hash fields, and ignores
     /// fields that have expired by `now_ms`.
-    #[must_use]
     pub fn digest(&self, now_ms: u64) -> u128 {
         let content = digest_content(self.as_value(), now_ms);
         let Self::Object(Object::Hash(hash)) = self else { return content };

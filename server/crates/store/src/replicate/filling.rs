@@ -308,7 +308,6 @@ fn encoding_bits(entry: EntryRef<'_>) -> u32 {
 
 /// Returns encoding limits that give the record's collection the same encoding as on its owner, from the first member
 /// on. A conversion while decoding would reorder the members, and a scan cursor from the owner would then skip some.
-#[must_use]
 pub fn limits_preserving_encoding(record: &KeyRecord<'_>, own: &EncodingLimits) -> EncodingLimits {
     let mut limits = *own;
     if record.access & (TABLE_ENCODING_BIT | PACKED_ENCODING_BIT) != 0 {

@@ -195,7 +195,6 @@ impl Sampler {
     }
 
     /// Returns the simulated misses for each cache size.
-    #[must_use]
     pub fn simulated_misses(&self) -> SimulatedMisses {
         let state = self.state.lock();
         SimulatedMisses {
@@ -206,20 +205,17 @@ impl Sampler {
     }
 
     /// Estimated statistics for each key prefix among the keys that this node owns.
-    #[must_use]
     pub fn families(&self) -> Vec<Family> {
         let state = self.state.lock();
         state.families.report(state.miniatures.stored_keys(), self.keys_per_sampled_key())
     }
 
     /// Whether the latest scan has found keys whose names are serialised Java objects.
-    #[must_use]
     pub fn has_java_keys(&self) -> bool {
         self.has_java_keys.load(Relaxed)
     }
 
     /// The keys that were read most in the last seconds.
-    #[must_use]
     pub fn hot_keys(&self) -> Vec<HotKey> {
         self.state.lock().hot.report()
     }
@@ -429,7 +425,6 @@ impl Keyspace<'_> {
 
 impl Store {
     /// The sampler of keys and reads.
-    #[must_use]
     pub fn sampler(&self) -> &Sampler {
         &self.sampler
     }
@@ -440,7 +435,6 @@ impl Store {
     }
 
     /// Estimates the share of the owned keys' bytes that is in whole databases, from 0 to 1.
-    #[must_use]
     pub fn share_of_whole_databases(&self) -> f64 {
         self.sampler.state.lock().miniatures.stored_share(|db| self.database(db).whole_slot().is_some())
     }

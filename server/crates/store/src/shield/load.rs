@@ -151,37 +151,31 @@ pub struct FillOutcome {
 impl LoadRecord {
     /// Creates a record. Its version starts at `random`, so that tokens from an earlier record or another node do not
     /// match.
-    #[must_use]
     pub fn new(random: u32) -> Self {
         Self { version: random, ..Self::default() }
     }
 
     /// Whether a client is loading the key.
-    #[must_use]
     pub(crate) fn is_leased(&self, lease_ms: u32, now: WrappingTime) -> bool {
         self.flags.contains(LoadFlags::LEASED) && self.leased_at.is_within(lease_ms, now)
     }
 
     /// Whether the lease before the last one has expired without a value.
-    #[must_use]
     pub(crate) fn follows_fruitless_lease(&self) -> bool {
         self.fruitless_ms > 0
     }
 
     /// Whether the next SET is that of a client that has loaded the key.
-    #[must_use]
     pub(crate) fn expects_set(&self, lease_ms: u32, now: WrappingTime) -> bool {
         !self.flags.contains(LoadFlags::LOAD_ENDED) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether a GET has returned nil so recently that its client's SET may still come.
-    #[must_use]
     pub(crate) fn may_be_loading_string(&self, lease_ms: u32, now: WrappingTime) -> bool {
         self.flags.contains(LoadFlags::LAST_MISS_WAS_GET) && self.nil_at.is_within(lease_ms, now)
     }
 
     /// Whether the origin is known to have no value.
-    #[must_use]
     pub(crate) fn is_absent_at_origin(&self, now: WrappingTime) -> bool {
         self.flags.contains(LoadFlags::ABSENT) && WrappingTime(self.holder).is_after(now)
     }
@@ -192,13 +186,11 @@ impl LoadRecord {
     }
 
     /// Whether a recent reply has shown that the key exists, so that a client may rely on it.
-    #[must_use]
     pub(crate) fn was_existence_just_shown(&self, now: WrappingTime) -> bool {
         self.shown_at.is_within(EXISTENCE_SHOWN_GRACE_MS, now)
     }
 
     /// Whether the next SET ends a load that may have missed a change, even if its `LEASE` is over.
-    #[must_use]
     pub(crate) fn expects_outdated_set(&self, now: WrappingTime) -> bool {
         self.expects_set(LEASE_MS_MAX, now) && self.outdated_nil_at == self.nil_at
     }
@@ -411,7 +403,6 @@ impl LoadRecord {
 
     /// For how long the value loaded with `token` counts as possibly outdated (ms). 0: its load began late enough to
     /// see the last change.
-    #[must_use]
     pub(crate) fn token_doubt_ms(&self, token: Token, times: RuleTimes, now: WrappingTime) -> u32 {
         if !self.change_visible_at.is_after(token.leased_at()) {
             return 0;
@@ -452,7 +443,6 @@ impl LoadRecord {
     }
 
     /// Whether the key has not been written since the token was given. Its lease may be over.
-    #[must_use]
     pub fn accepts(&self, token: Token) -> bool {
         token.version() == self.version && !token.leased_at().is_after(self.leased_at)
     }
@@ -470,7 +460,6 @@ impl LoadRecord {
     }
 
     /// The last lease, unless it was ended. It may have timed out.
-    #[must_use]
     pub fn lease(&self) -> Option<Lease> {
         let has_token = self.flags.contains(LoadFlags::TOKEN);
         self.flags.contains(LoadFlags::LEASED).then_some(Lease { given: self.leased_at, has_token })
@@ -483,20 +472,17 @@ impl LoadRecord {
     }
 
     /// The token for the lease that was just given.
-    #[must_use]
     pub fn token(&self) -> Token {
         Token(u64::from(self.leased_at.0) << 32 | u64::from(self.version))
     }
 
     /// Whether a load began within the last `window_ms` and has not stored a value yet.
-    #[must_use]
     pub(crate) fn has_pending_load(&self, window_ms: u32, now: WrappingTime) -> bool {
         self.is_leased(window_ms, now) || self.expects_set(window_ms, now)
     }
 
     /// Whether the record is still needed: a miss or a lease happened within `kept_ms`, or a reply has just shown the
     /// key.
-    #[must_use]
     pub(crate) fn has_recent_activity(&self, kept_ms: u32, now: WrappingTime) -> bool {
         self.nil_at.is_within(kept_ms, now)
             || self.leased_at.is_within(kept_ms, now)

@@ -61,7 +61,6 @@ impl Hasher for IdentityHasher {
 
 /// The id of a key's load record: the key's hash mixed with its database. On a collision the shield confuses two keys
 /// for a few seconds, which costs at most one load.
-#[must_use]
 pub(crate) fn record_id(db: usize, key: &Key<'_>) -> u64 {
     key.hash ^ (db as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -132,7 +131,6 @@ impl LoadRecords {
 
     /// How much longer loads that have no record here may be running (ms): see `untracked_at`. Until then every SET
     /// counts as possibly outdated.
-    #[must_use]
     pub(crate) fn untracked_load_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         self.untracked_at
             .map_or(0, |untracked_at| untracked_at.left_ms(times.lease_ms, now))
@@ -142,7 +140,6 @@ impl LoadRecords {
     /// Suppose a key without a load record has changed. For `LAG` the origin may still return its old value, and a load
     /// that reads it may take another `LEASE`. Returns how much of that time is left (ms). Meanwhile loaded values may
     /// be outdated, even with a valid token. 0 without a `LAG`.
-    #[must_use]
     pub(crate) fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         let change = self.untracked_change_at.filter(|_| times.lag_ms > 0);
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))

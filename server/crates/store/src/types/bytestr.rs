@@ -24,7 +24,6 @@ const _: () = assert!(size_of::<ByteStr>() == 24);
 
 impl ByteStr {
     /// Copies `bytes`.
-    #[must_use]
     #[inline]
     pub fn new(bytes: &[u8]) -> Self {
         match u8::try_from(bytes.len()) {
@@ -38,7 +37,6 @@ impl ByteStr {
     }
 
     /// The contents.
-    #[must_use]
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
@@ -48,7 +46,6 @@ impl ByteStr {
     }
 
     /// Bytes owned on the heap.
-    #[must_use]
     pub(crate) fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Inline { .. } => 0,

@@ -29,7 +29,6 @@ impl<'a> Item<'a> {
     }
 
     /// The member's text as a vector of its own.
-    #[must_use]
     pub fn to_vec(&self) -> Vec<u8> {
         self.as_bytes(&mut itoa::Buffer::new()).to_vec()
     }

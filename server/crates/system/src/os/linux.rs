@@ -57,7 +57,6 @@ pub fn set_user_timeout(socket: &Socket, limit: Duration) -> io::Result<()> {
 }
 
 /// The user and system CPU time of this process.
-#[must_use]
 pub fn user_and_system_cpu_time() -> [Duration; 2] {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The process's name may contain any character, so the fields are counted from its closing bracket.
@@ -67,13 +66,11 @@ pub fn user_and_system_cpu_time() -> [Duration; 2] {
 }
 
 /// The resident memory of this process.
-#[must_use]
 pub fn resident_bytes() -> Option<u64> {
     resident_and_file_backed_bytes().map(|[all, _]| all)
 }
 
 /// The part of [`resident_bytes`] that is not backed by a file, so that the kernel cannot drop it.
-#[must_use]
 pub fn private_bytes() -> Option<u64> {
     resident_and_file_backed_bytes().map(|[all, in_files]| all.saturating_sub(in_files))
 }
@@ -85,7 +82,6 @@ fn resident_and_file_backed_bytes() -> Option<[u64; 2]> {
 }
 
 /// The memory of the machine.
-#[must_use]
 pub fn machine_memory_bytes() -> Option<u64> {
     let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
     let line = meminfo.lines().find(|line| line.starts_with("MemTotal:"))?;
@@ -93,7 +89,6 @@ pub fn machine_memory_bytes() -> Option<u64> {
 }
 
 /// The lowest memory limit of the process's cgroup and its ancestors. Read once and cached.
-#[must_use]
 pub fn container_memory_limit_bytes() -> Option<u64> {
     static CACHED_LIMIT_BYTES: OnceLock<Option<u64>> = OnceLock::new();
     *CACHED_LIMIT_BYTES.get_or_init(|| {
@@ -102,7 +97,6 @@ pub fn container_memory_limit_bytes() -> Option<u64> {
 }
 
 /// The lowest CPU quota of the process's cgroup and its ancestors, as it is now.
-#[must_use]
 pub fn container_cpu_quota() -> Option<CpuQuota> {
     read_cgroup_cpu_quota(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").ok()?)
 }

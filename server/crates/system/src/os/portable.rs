@@ -33,38 +33,32 @@ pub fn set_user_timeout(_socket: &Socket, _limit: Duration) -> io::Result<()> {
 }
 
 /// The CPU time of this process. System time is reported as user time.
-#[must_use]
 pub fn user_and_system_cpu_time() -> [Duration; 2] {
     [clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default(), Duration::ZERO]
 }
 
 /// The resident memory of this process, as far as the allocator knows it.
-#[must_use]
 pub fn resident_bytes() -> Option<u64> {
     tikv_jemalloc_ctl::epoch::advance().ok()?;
     tikv_jemalloc_ctl::stats::resident::read().ok().map(|bytes| bytes as u64)
 }
 
 /// The same as [`resident_bytes`].
-#[must_use]
 pub fn private_bytes() -> Option<u64> {
     resident_bytes()
 }
 
 /// Always `None`: there is no portable way to read the machine's memory size.
-#[must_use]
 pub fn machine_memory_bytes() -> Option<u64> {
     None
 }
 
 /// Always `None`: only Linux has cgroups, from which a container's memory limit is read.
-#[must_use]
 pub fn container_memory_limit_bytes() -> Option<u64> {
     None
 }
 
 /// Always `None`: only Linux has cgroups.
-#[must_use]
 pub fn container_cpu_quota() -> Option<super::CpuQuota> {
     None
 }

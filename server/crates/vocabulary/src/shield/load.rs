@@ -14,7 +14,6 @@ impl WrappingTime {
 
     /// The moment at a Unix time in ms.
     #[inline]
-    #[must_use]
     pub fn from_unix_ms(unix_ms: u64) -> Self {
         Self((unix_ms as u32).max(1))
     }

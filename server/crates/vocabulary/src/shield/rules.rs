@@ -64,14 +64,12 @@ impl Options {
     /// The shortest TTL that gets an early refresh: 5 × `EARLY`, minus what jitter may have taken off. With a shorter
     /// TTL, early refreshes would make the key's loads more than 1.25 times as frequent.
     #[inline]
-    #[must_use]
     pub fn early_refresh_ttl_ms_min(&self) -> u64 {
         u64::from(self.early_ms) * 5 * u64::from(100 - self.jitter_percent.min(100)) / 100
     }
 
     /// The effective `LEASE`, `WAIT` and `LAG`, with `auto` resolved from the measured load times.
     #[inline]
-    #[must_use]
     pub fn effective_times(&self, pace: LoadPercentiles) -> RuleTimes {
         RuleTimes {
             lease_ms: self.lease_ms.unwrap_or(pace.slow_ms.saturating_mul(2).clamp(AUTO_LEASE_MS_MIN, LEASE_MS_MAX)),
@@ -82,7 +80,6 @@ impl Options {
 
     /// How long a client waits for a free lease when the rule's `LOADS` limit is reached (ms).
     #[inline]
-    #[must_use]
     pub fn queue_wait_ms(&self) -> u32 {
         self.wait_ms.unwrap_or(AUTO_WAIT_MS)
     }
@@ -109,7 +106,6 @@ impl RuleTimes {
     /// The TTL of a possibly outdated value (ms): `doubt_ms` until it is due for a reload, plus two `LEASE`s for that
     /// reload.
     #[inline]
-    #[must_use]
     pub fn doubtful_value_ttl_ms(self, doubt_ms: u32) -> u64 {
         u64::from(doubt_ms) + 2 * u64::from(self.lease_ms)
     }
@@ -131,7 +127,6 @@ pub struct Rule {
 impl Rule {
     /// The rule's effective `LEASE`, `WAIT` and `LAG` on this node.
     #[inline]
-    #[must_use]
     pub fn effective_times(&self) -> RuleTimes {
         self.options.effective_times(self.tally.load_percentiles())
     }
@@ -139,7 +134,6 @@ impl Rule {
     /// How long before its deadline a key becomes due (ms). With `LOADS` each key has a time of its own between `EARLY`
     /// and one `LEASE`, which `seed` chooses. Otherwise keys that expire together would all be due together, and a fast
     /// origin would only get their avalanche earlier.
-    #[must_use]
     pub fn early_ms(&self, seed: u64) -> u64 {
         let Options { early_ms, loads_max, .. } = self.options;
         let span_ms = if loads_max == 0 { 0 } else { early_ms.saturating_sub(self.effective_times().lease_ms) };
@@ -147,7 +141,6 @@ impl Rule {
     }
 
     /// Suggests a `WAIT` (ms) if `WAIT auto` is shorter than the slow loads, and has let duplicate loads through.
-    #[must_use]
     pub fn advised_wait_ms(&self, now_ms: u64) -> Option<u32> {
         let slow_ms = self.tally.load_percentiles().slow_ms;
         let is_too_short = self.options.wait_ms.is_none() && slow_ms > AUTO_WAIT_MS;
@@ -167,7 +160,6 @@ impl Rule {
     }
 
     /// The counters at this node.
-    #[must_use]
     pub fn report(&self, now_ms: u64) -> Report {
         self.tally.report(self.effective_times(), WrappingTime::from_unix_ms(now_ms))
     }
@@ -199,7 +191,6 @@ pub const RULES_MAX: usize = 1024;
 impl Rules {
     /// Builds the rules from prefixes and their options. If a prefix occurs twice, the last one counts. A prefix that
     /// is also in `before` keeps its statistics.
-    #[must_use]
     pub fn new(wanted: impl IntoIterator<Item = (Box<[u8]>, Options)>, before: &Self) -> Self {
         let mut rules: Vec<Rule> = Vec::new();
         for (prefix, options) in wanted {
@@ -223,14 +214,12 @@ impl Rules {
 
     /// A key with more TTL left than this (ms) is not due under any rule.
     #[inline]
-    #[must_use]
     pub fn due_window_ms(&self) -> u64 {
         self.due_window_ms
     }
 
     /// The rule with the longest prefix of the key, even if its `LEASE 0` turns the shield off.
     #[inline]
-    #[must_use]
     pub fn matching_rule(&self, key: &[u8]) -> Option<&Rule> {
         self.rules.get(longest_match(&self.rules, key)?)
     }
@@ -238,7 +227,6 @@ impl Rules {
     /// The rule that applies to a key. A kept key has one only if the rule's prefix is not empty, and at least as long
     /// as that in `keep`.
     #[inline]
-    #[must_use]
     pub fn applying_rule(&self, db: usize, key: &[u8]) -> Option<&Rule> {
         let overrides_keep =
             |rule: &Rule| self.keep.prefix_len(db, key).is_none_or(|len| rule.prefix.len() >= len.max(1));
@@ -247,20 +235,17 @@ impl Rules {
 
     /// The rule that applies to a key. `None` if there is none, or if its `LEASE 0` turns the shield off.
     #[inline]
-    #[must_use]
     pub fn protecting_rule(&self, db: usize, key: &[u8]) -> Option<&Rule> {
         self.applying_rule(db, key).filter(|rule| rule.options.lease_ms != Some(0))
     }
 
     /// The rule for a FETCH of the key: the rule that protects it, or else the default rule.
     #[inline]
-    #[must_use]
     pub fn rule_for_fetch(&self, db: usize, key: &[u8]) -> &Rule {
         self.protecting_rule(db, key).unwrap_or(&self.fallback)
     }
 
     /// The rule with exactly this prefix.
-    #[must_use]
     pub fn by_exact_prefix(&self, prefix: &[u8]) -> Option<&Rule> {
         let at = self.rules.binary_search_by(|rule| (*rule.prefix).cmp(prefix)).ok()?;
         self.rules.get(at)
@@ -272,20 +257,17 @@ impl Rules {
     }
 
     /// Whether a rule has a `LAG`.
-    #[must_use]
     pub fn has_lag(&self) -> bool {
         self.iter().any(|rule| rule.options.lag_ms > 0)
     }
 
     /// The number of rules.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.rules.len()
     }
 
     /// Whether there are no rules.
     #[inline]
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }

@@ -50,7 +50,6 @@ struct Entry {
 impl PeerCounts {
     /// The subscribers of a channel, and of the patterns that match it.
     #[inline]
-    #[must_use]
     pub fn of_channel(&self, channel: &[u8]) -> usize {
         if !self.has_any.load(Relaxed) {
             return 0;
@@ -62,7 +61,6 @@ impl PeerCounts {
 
     /// The subscribers of a shard channel.
     #[inline]
-    #[must_use]
     pub fn of_shard_channel(&self, channel: &[u8]) -> usize {
         if self.has_any.load(Relaxed) { self.tables.read()[SubscriptionKind::Shard as usize].get(channel) } else { 0 }
     }

@@ -68,7 +68,6 @@ pub struct TrackingState {
 
 impl TrackingState {
     /// Whether the keys that the current command reads must be tracked, given BCAST, OPTIN, OPTOUT and CLIENT CACHING.
-    #[must_use]
     pub fn records_reads(&self) -> bool {
         let options = &self.tracker.options;
         !options.broadcast && if options.optin { self.caching } else { !(options.optout && self.caching) }
@@ -329,25 +328,21 @@ impl Tracking {
     }
 
     /// The number of tracking clients.
-    #[must_use]
     pub fn client_count(&self) -> usize {
         *self.trackers_len.lock()
     }
 
     /// The number of recorded keys.
-    #[must_use]
     pub fn key_count(&self) -> usize {
         self.table.key_count()
     }
 
     /// The number of recorded pairs of a key and a client.
-    #[must_use]
     pub fn key_client_pair_count(&self) -> usize {
         self.table.key_client_pair_count()
     }
 
     /// The number of prefixes.
-    #[must_use]
     pub fn prefix_count(&self) -> usize {
         self.broadcast.len()
     }

@@ -68,7 +68,6 @@ impl InvalidatedKeys<'_> {
 
 impl Tracker {
     /// A tracking client that has read nothing yet.
-    #[must_use]
     pub fn new(
         client: Arc<Client>,
         redirect: Option<Arc<Client>>,

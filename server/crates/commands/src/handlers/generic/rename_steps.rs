@@ -47,7 +47,6 @@ impl Step {
     const ALL: [Self; 6] = [Self::Read, Self::Store, Self::CheckFlushes, Self::Commit, Self::Discard, Self::Announce];
 
     /// The first word of the request.
-    #[must_use]
     pub const fn name(self) -> &'static [u8] {
         match self {
             Self::Read => b"RENAME.READ",

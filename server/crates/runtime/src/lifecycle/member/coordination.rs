@@ -324,7 +324,6 @@ impl Coordination {
     }
 
     /// The state machine that decides who owns each slot.
-    #[must_use]
     pub fn coordinator(&self) -> &Coordinator {
         &self.coordinator
     }

@@ -65,7 +65,6 @@ pub struct Backlog {
 impl Backlog {
     /// The memory of the unacknowledged frames in bytes.
     #[inline]
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -76,7 +75,6 @@ impl Backlog {
     }
 
     /// Whether the backlog exceeds half of its limit. Transfers that are not urgent should then pause.
-    #[must_use]
     pub fn is_half_full(&self) -> bool {
         (1..self.bytes() * 2).contains(&self.bytes_max.load(Ordering::Relaxed))
     }
@@ -209,7 +207,6 @@ struct SendBuffer {
 
 impl Outgoing {
     /// An empty stream.
-    #[must_use]
     pub fn new(to: Identity, stream: u16, backlog: Arc<Backlog>) -> Arc<Self> {
         Self::with_limit(to, stream, backlog, UNACKED_BYTES_MAX)
     }
@@ -338,13 +335,11 @@ impl Outgoing {
     }
 
     /// Whether the stream has ended.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.buffer.lock().is_closed
     }
 
     /// Why the stream has discarded its records since the last call. `None`: it has not.
-    #[must_use]
     pub fn take_discard_cause(&self) -> Option<DiscardCause> {
         self.buffer.lock().discard_cause.take()
     }
@@ -355,7 +350,6 @@ impl Outgoing {
     }
 
     /// Whether the replica has no memory for further writes.
-    #[must_use]
     pub fn is_replica_full(&self) -> bool {
         self.is_replica_full.load(Ordering::Relaxed)
     }
@@ -369,13 +363,11 @@ impl Outgoing {
     }
 
     /// The result of the last [`Self::check_lag`].
-    #[must_use]
     pub fn is_lagging(&self) -> bool {
         self.is_lagging.load(Ordering::Relaxed)
     }
 
     /// Whether a client waits for an acknowledgement.
-    #[must_use]
     pub fn holds_up_clients(&self) -> bool {
         !self.buffer.lock().waiting.is_empty()
     }
@@ -462,7 +454,6 @@ impl Outgoing {
     }
 
     /// Takes the events to report.
-    #[must_use]
     pub fn take_events(&self) -> Vec<StreamEvent> {
         std::mem::take(&mut self.buffer.lock().events)
     }
@@ -519,7 +510,6 @@ impl Outgoing {
     }
 
     /// Whether the replica has the records of a slot up to `position`.
-    #[must_use]
     pub fn is_applied(&self, slot: u16, position: u64) -> bool {
         let is_lost = || {
             let buffer = self.buffer.lock();
@@ -530,14 +520,12 @@ impl Outgoing {
     }
 
     /// The position of the frame with the latest record.
-    #[must_use]
     pub fn last_position(&self) -> u64 {
         let buffer = self.buffer.lock();
         buffer.next - u64::from(buffer.open.len() <= FRAME_HEAD_LEN)
     }
 
     /// The last position that the replica has applied or refused.
-    #[must_use]
     pub fn acked_position(&self) -> u64 {
         self.acked.load(Ordering::Acquire)
     }
@@ -556,7 +544,6 @@ impl Outgoing {
     }
 
     /// How much the replica lags behind. After the clock was set back, a waiting record counts as old, not as new.
-    #[must_use]
     pub fn lag(&self, now_ms: u64) -> StreamLag {
         let buffer = self.buffer.lock();
         let began_ms = match buffer.frames.front() {

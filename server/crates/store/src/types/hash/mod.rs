@@ -69,13 +69,11 @@ impl Default for Hash {
 
 impl Hash {
     /// An empty hash.
-    #[must_use]
     pub fn new() -> Self {
         Self(Repr::Packed(Pairs::default()))
     }
 
     /// Number of fields that have not expired.
-    #[must_use]
     #[inline]
     pub fn len(&self, now_ms: u64) -> usize {
         match &self.0 {
@@ -85,7 +83,6 @@ impl Hash {
     }
 
     /// Number of fields in memory, including expired ones. A key is deleted when this reaches zero.
-    #[must_use]
     #[inline]
     pub fn len_including_expired(&self) -> usize {
         match &self.0 {
@@ -95,7 +92,6 @@ impl Hash {
     }
 
     /// Value of `field`.
-    #[must_use]
     #[inline]
     pub fn get(&self, field: &[u8], now_ms: u64) -> Option<&[u8]> {
         match &self.0 {
@@ -105,7 +101,6 @@ impl Hash {
     }
 
     /// Whether there is such a field.
-    #[must_use]
     pub fn contains(&self, field: &[u8], now_ms: u64) -> bool {
         self.get(field, now_ms).is_some()
     }
@@ -172,7 +167,6 @@ impl Hash {
     }
 
     /// All fields that have not expired, with their values.
-    #[must_use]
     pub fn iter(&self, now_ms: u64) -> HashIter<'_> {
         HashIter::new(self, now_ms)
     }
@@ -251,7 +245,6 @@ impl Hash {
     }
 
     /// When `field` expires.
-    #[must_use]
     pub fn deadline(&self, field: &[u8], now_ms: u64) -> FieldDeadline {
         match &self.0 {
             Repr::Packed(packed) if packed.get(field).is_some() => FieldDeadline::Unset,
@@ -305,7 +298,6 @@ impl Hash {
     }
 
     /// The earliest deadline of any field (Unix time in ms), passed or not.
-    #[must_use]
     #[inline]
     pub fn earliest_deadline(&self) -> Option<u64> {
         match &self.0 {
@@ -315,7 +307,6 @@ impl Hash {
     }
 
     /// Number of fields that have a deadline, passed or not.
-    #[must_use]
     pub(crate) fn deadline_count(&self) -> usize {
         match &self.0 {
             Repr::Packed(_) => 0,
@@ -324,7 +315,6 @@ impl Hash {
     }
 
     /// Name of the encoding, as `OBJECT ENCODING` gives it.
-    #[must_use]
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Packed(packed) if !packed.acts_as_table => "listpack",
@@ -348,7 +338,6 @@ impl Hash {
     }
 
     /// Heap bytes owned.
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         match &self.0 {
             Repr::Packed(packed) => packed.buf.memory_usage(),

@@ -65,26 +65,22 @@ impl<E: Entry> Default for IndexedTable<E> {
 
 impl<E: Entry> IndexedTable<E> {
     /// An empty table.
-    #[must_use]
     pub(crate) fn new() -> Self {
         Self::with_capacity(0)
     }
 
     /// An empty table that takes `capacity` entries without growing its index.
-    #[must_use]
     pub(crate) fn with_capacity(capacity: usize) -> Self {
         Self { slots: SegmentedVec::new(), index: HashIndex::with_capacity(capacity), hash: MemberHasher::default() }
     }
 
     /// Number of entries.
-    #[must_use]
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.slots.len()
     }
 
     /// Index of `key`.
-    #[must_use]
     #[inline]
     pub(crate) fn find(&self, key: &[u8]) -> Option<usize> {
         self.find_hashed(self.hash_fragment_of(key), key)
@@ -102,13 +98,11 @@ impl<E: Entry> IndexedTable<E> {
     }
 
     /// Whether `key` is present.
-    #[must_use]
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.find(key).is_some()
     }
 
     /// The entry at `index`.
-    #[must_use]
     #[inline]
     pub(crate) fn at(&self, index: usize) -> Option<&E> {
         self.slots.get(index)

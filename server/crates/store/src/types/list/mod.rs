@@ -49,13 +49,11 @@ impl Default for List {
 
 impl List {
     /// An empty list.
-    #[must_use]
     pub const fn new() -> Self {
         Self(Repr::Packed(Packed::new()))
     }
 
     /// Number of elements.
-    #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
@@ -65,7 +63,6 @@ impl List {
     }
 
     /// Whether there are no elements.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -93,13 +90,11 @@ impl List {
     }
 
     /// The first element.
-    #[must_use]
     pub fn front(&self) -> Option<&[u8]> {
         self.iter().next()
     }
 
     /// The last element.
-    #[must_use]
     pub fn back(&self) -> Option<&[u8]> {
         self.iter_back().next()
     }
@@ -137,7 +132,6 @@ impl List {
     }
 
     /// The element at `index` from the head; the caller resolves negative indexes.
-    #[must_use]
     pub fn get(&self, index: usize) -> Option<&[u8]> {
         self.iter_from(index).next()
     }
@@ -207,7 +201,6 @@ impl List {
     }
 
     /// Indexes of the elements equal to `value`, in the order of the search.
-    #[must_use]
     pub fn positions(&self, value: &[u8], query: PositionQuery) -> Vec<usize> {
         let skipped = usize::try_from(query.rank.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
         let all_if_zero = |number| if number == 0 { usize::MAX } else { number };
@@ -223,13 +216,11 @@ impl List {
     }
 
     /// All elements from head to tail.
-    #[must_use]
     pub fn iter(&self) -> ListIter<'_> {
         self.iter_from(0)
     }
 
     /// The elements from `index` to the tail.
-    #[must_use]
     pub fn iter_from(&self, index: usize) -> ListIter<'_> {
         match &self.0 {
             Repr::Packed(packed) => ListIter::packed(packed, index),
@@ -238,13 +229,11 @@ impl List {
     }
 
     /// All elements from tail to head.
-    #[must_use]
     pub fn iter_back(&self) -> ListIterBack<'_> {
         self.iter_back_from(usize::MAX)
     }
 
     /// The elements from `index` (or the last, if it is beyond) back to the head.
-    #[must_use]
     pub(crate) fn iter_back_from(&self, index: usize) -> ListIterBack<'_> {
         match &self.0 {
             Repr::Packed(packed) => ListIterBack::packed(packed, index),
@@ -259,7 +248,6 @@ impl List {
     }
 
     /// Name of the encoding, as `OBJECT ENCODING` gives it.
-    #[must_use]
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Packed(_) => "listpack",
@@ -276,7 +264,6 @@ impl List {
     }
 
     /// Heap bytes owned.
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         match &self.0 {
             Repr::Packed(packed) => packed.memory_usage(),

@@ -32,13 +32,11 @@ pub(crate) struct Packed {
 
 impl Packed {
     /// An empty sequence, without an allocation.
-    #[must_use]
     pub(crate) const fn new() -> Self {
         Self { buf: Buffer(Vec::new()) }
     }
 
     /// An empty sequence with room for `bytes` (header included) that grows at its back.
-    #[must_use]
     pub(crate) fn with_back_capacity(bytes: usize) -> Self {
         let mut buf = Vec::with_capacity(bytes.max(HEADER_LEN));
         buf.resize(HEADER_LEN, 0);
@@ -48,7 +46,6 @@ impl Packed {
     }
 
     /// An empty sequence with room for `bytes` (header included) that grows at its front.
-    #[must_use]
     pub(crate) fn with_front_capacity(bytes: usize) -> Self {
         let buf = vec![0; bytes.clamp(HEADER_LEN, PACKED_BYTES_MAX)];
         let start = buf.len();
@@ -73,21 +70,18 @@ impl Packed {
     }
 
     /// Number of elements.
-    #[must_use]
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.header_field(4) as usize
     }
 
     /// Whether there are no elements.
-    #[must_use]
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Bytes in use: the header and the elements, without gaps.
-    #[must_use]
     #[inline]
     pub(crate) fn used_bytes(&self) -> usize {
         HEADER_LEN + self.encoded_elements().len()
@@ -98,20 +92,17 @@ impl Packed {
     }
 
     /// Heap bytes owned.
-    #[must_use]
     pub(crate) fn memory_usage(&self) -> usize {
         self.buf.memory_usage()
     }
 
     /// Bytes that one more element of `len` bytes would use.
-    #[must_use]
     #[inline]
     pub(crate) fn entry_bytes(len: usize) -> usize {
         entry_size(len)
     }
 
     /// Whether the sequence stays below its size limit of 1 GiB with `added_bytes` more.
-    #[must_use]
     pub(crate) fn is_safe_to_add(&self, added_bytes: usize) -> bool {
         self.used_bytes().saturating_add(added_bytes) < PACKED_BYTES_MAX
     }
@@ -139,38 +130,32 @@ impl Packed {
     }
 
     /// The first element.
-    #[must_use]
     pub(crate) fn front(&self) -> Option<&[u8]> {
         self.iter().next()
     }
 
     /// The last element.
-    #[must_use]
     pub(crate) fn back(&self) -> Option<&[u8]> {
         self.iter().next_back()
     }
 
     /// The element at `index`, searched from the nearer end.
-    #[must_use]
     pub(crate) fn get(&self, index: usize) -> Option<&[u8]> {
         self.iter_from(index).next()
     }
 
     /// All elements in order.
-    #[must_use]
     #[inline]
     pub(crate) fn iter(&self) -> Iter<'_> {
         Iter::new(self.encoded_elements())
     }
 
     /// The elements from `index` on.
-    #[must_use]
     pub(crate) fn iter_from(&self, index: usize) -> Iter<'_> {
         Iter::new(&self.encoded_elements()[self.byte_offset_of(index)..])
     }
 
     /// The elements before `index`, for reading backwards from there.
-    #[must_use]
     pub(crate) fn iter_until(&self, index: usize) -> Iter<'_> {
         Iter::new(&self.encoded_elements()[..self.byte_offset_of(index)])
     }
@@ -188,13 +173,11 @@ impl Packed {
     }
 
     /// All elements with their positions, which stay valid until the next change.
-    #[must_use]
     pub(crate) fn entries(&self) -> Entries<'_> {
         Entries::new(self.encoded_elements())
     }
 
     /// Position of the first element equal to `value`.
-    #[must_use]
     pub(crate) fn find(&self, value: &[u8]) -> Option<Position> {
         let data = self.encoded_elements();
         let mut rest = data;
@@ -208,7 +191,6 @@ impl Packed {
     }
 
     /// The element at a position, and the position behind it.
-    #[must_use]
     pub(crate) fn entry_at(&self, at: Position) -> Option<(&[u8], Position)> {
         let rest = self.encoded_elements().get(at.0..)?;
         let (bytes, after) = codec::split_first(rest)?;
@@ -216,7 +198,6 @@ impl Packed {
     }
 
     /// Position of the element at `index`; the end for an index beyond it.
-    #[must_use]
     pub(crate) fn position(&self, index: usize) -> Position {
         Position(self.byte_offset_of(index))
     }
@@ -421,7 +402,6 @@ impl Packed {
     }
 
     /// Moves the elements from `index` on into a sequence of their own.
-    #[must_use]
     pub(crate) fn split_off(&mut self, index: usize) -> Self {
         let count = self.len().saturating_sub(index);
         let at = self.byte_offset_of(index);

@@ -39,13 +39,11 @@ impl Default for Set {
 
 impl Set {
     /// An empty set.
-    #[must_use]
     pub fn new() -> Self {
         Self(Repr::Ints(IntSet::default()))
     }
 
     /// Number of members.
-    #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
         match &self.0 {
@@ -56,13 +54,11 @@ impl Set {
     }
 
     /// Whether there are no members.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Whether `member` is in the set.
-    #[must_use]
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         match &self.0 {
@@ -73,7 +69,6 @@ impl Set {
     }
 
     /// Whether an item of another set is in this one.
-    #[must_use]
     pub fn contains_item(&self, item: Item<'_>) -> bool {
         match (&self.0, item) {
             (Repr::Ints(ints), Item::Int(number)) => ints.contains(number),
@@ -163,7 +158,6 @@ impl Set {
     }
 
     /// The member at `index`. Any removal may change the order.
-    #[must_use]
     pub fn at(&self, index: usize) -> Option<Item<'_>> {
         match &self.0 {
             Repr::Ints(ints) => ints.get(index).map(Item::Int),
@@ -173,7 +167,6 @@ impl Set {
     }
 
     /// All members. Adding them to a new set in this order keeps the cursors of scans valid.
-    #[must_use]
     pub fn iter(&self) -> SetIter<'_> {
         SetIter::new(self)
     }
@@ -235,7 +228,6 @@ impl Set {
     }
 
     /// Name of the encoding, as `OBJECT ENCODING` gives it.
-    #[must_use]
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
             Repr::Ints(_) => "intset",
@@ -254,7 +246,6 @@ impl Set {
     }
 
     /// Heap bytes owned.
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         match &self.0 {
             Repr::Ints(ints) => ints.memory_usage(),

@@ -23,7 +23,6 @@ pub struct Consumer {
 
 impl Consumer {
     /// The consumer's name.
-    #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -34,7 +33,6 @@ impl Consumer {
     }
 
     /// The number of the consumer's pending entries.
-    #[must_use]
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
@@ -68,13 +66,11 @@ pub struct Group {
 
 impl Group {
     /// Creates a group that starts reading after `last_id`.
-    #[must_use]
     pub fn new(last_id: Id, entries_read: Option<u64>) -> Self {
         Self { last_id, entries_read, ..Self::default() }
     }
 
     /// The consumer with this name.
-    #[must_use]
     pub fn find_consumer(&self, name: &[u8]) -> Option<ConsumerKey> {
         self.keys.get(name).copied()
     }
@@ -122,7 +118,6 @@ impl Group {
     }
 
     /// The consumer with this key.
-    #[must_use]
     pub fn consumer(&self, key: ConsumerKey) -> Option<&Consumer> {
         self.consumers.get(key.0 as usize)?.as_ref()
     }
@@ -138,7 +133,6 @@ impl Group {
     }
 
     /// The number of consumers.
-    #[must_use]
     pub fn consumers_len(&self) -> usize {
         self.keys.len()
     }
@@ -149,19 +143,16 @@ impl Group {
     }
 
     /// The highest id of a pending entry.
-    #[must_use]
     pub fn last_pending(&self) -> Option<Id> {
         self.pending.last_key_value().map(|(id, _)| *id)
     }
 
     /// The number of pending entries.
-    #[must_use]
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
     /// The record of a pending entry.
-    #[must_use]
     pub fn pending(&self, id: Id) -> Option<&PendingEntry> {
         self.pending.get(&id)
     }
@@ -204,13 +195,11 @@ impl Group {
     }
 
     /// How many entries of `log` no consumer has got yet. `None`: that is not known, because entries were removed.
-    #[must_use]
     pub fn lag(&self, log: &Log) -> Option<i64> {
         log.lag_at(self.entries_read, self.last_id)
     }
 
     /// Heap bytes, estimated from the number of consumers and of pending entries.
-    #[must_use]
     pub(super) fn memory_usage(&self) -> usize {
         /// The nodes of a B-tree are two thirds full on average.
         const fn tree_bytes(entry_len: usize, count: usize) -> usize {

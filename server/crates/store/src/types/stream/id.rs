@@ -21,7 +21,6 @@ impl Id {
     pub const MAX: Self = Self { ms: u64::MAX, seq: u64::MAX };
 
     /// The id after this one.
-    #[must_use]
     pub const fn next(self) -> Option<Self> {
         match (self.seq.checked_add(1), self.ms.checked_add(1)) {
             (Some(seq), _) => Some(Self { seq, ..self }),
@@ -31,7 +30,6 @@ impl Id {
     }
 
     /// The id before this one.
-    #[must_use]
     pub const fn previous(self) -> Option<Self> {
         match (self.seq.checked_sub(1), self.ms.checked_sub(1)) {
             (Some(seq), _) => Some(Self { seq, ..self }),
@@ -42,13 +40,11 @@ impl Id {
 
     /// The id of an entry that is added at `now_ms` behind the one with this id. Ids never go back, even if the clock
     /// does.
-    #[must_use]
     pub const fn next_at(self, now_ms: u64) -> Option<Self> {
         if now_ms > self.ms { Some(Self { ms: now_ms, seq: 0 }) } else { self.next() }
     }
 
     /// Parses `ms-seq`, or `ms` alone with `missing_seq` as its sequence number.
-    #[must_use]
     pub fn parse(text: &[u8], missing_seq: u64) -> Option<Self> {
         match text.iter().position(|&byte| byte == b'-') {
             Some(at) => Some(Self { ms: parse_number(&text[..at])?, seq: parse_number(&text[at + 1..])? }),
@@ -57,7 +53,6 @@ impl Id {
     }
 
     /// The text `ms-seq`.
-    #[must_use]
     pub fn text(self) -> IdText {
         let mut text = IdText { bytes: [0; TEXT_LEN_MAX], len: 0 };
         text.push(itoa::Buffer::new().format(self.ms).as_bytes());
@@ -95,7 +90,6 @@ impl IdText {
     }
 
     /// The text.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or_default()
     }

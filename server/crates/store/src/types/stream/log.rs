@@ -55,7 +55,6 @@ pub struct Trim {
 
 impl Trim {
     /// An exact trim, without a limit on the number of removed entries.
-    #[must_use]
     pub const fn exactly(keep: Keep) -> Self {
         Self { keep, whole_nodes_only: false, max: usize::MAX }
     }
@@ -63,13 +62,11 @@ impl Trim {
 
 impl Log {
     /// The number of entries.
-    #[must_use]
     pub const fn len(&self) -> usize {
         self.len
     }
 
     /// Whether there are no entries.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -80,13 +77,11 @@ impl Log {
     }
 
     /// The id of the first entry.
-    #[must_use]
     pub fn first_entry_id(&self) -> Option<Id> {
         self.nodes.front().and_then(Node::first_id)
     }
 
     /// The id of the last entry. It is lower than [`last_id`](Self::last_id) if later entries were removed.
-    #[must_use]
     pub fn last_entry_id(&self) -> Option<Id> {
         self.nodes.back().and_then(Node::last_id)
     }
@@ -116,7 +111,6 @@ impl Log {
     ///
     /// If a new node needs its own copy of long names, `fields` is replaced with that copy. Pass the same `fields` with
     /// the next entry, so that the entry can join that node.
-    #[must_use]
     pub(crate) fn append_encoded(
         &mut self,
         id: Id,
@@ -163,7 +157,6 @@ impl Log {
     }
 
     /// Returns the last node's field names if they equal `fields`, to share their memory. Otherwise returns `fields`.
-    #[must_use]
     pub(crate) fn intern_field_names(&self, fields: FieldNames) -> FieldNames {
         match self.nodes.back() {
             Some(node) if fields.memory_usage() <= SHARED_NAMES_BYTES_MAX && node.fields.iter().eq(fields.iter()) => {
@@ -206,7 +199,6 @@ impl Log {
     }
 
     /// The entry with this id.
-    #[must_use]
     pub fn get(&self, id: Id) -> Option<Entry<'_>> {
         self.range(id..=id).next()
     }
@@ -257,7 +249,6 @@ impl Log {
     }
 
     /// How many entries were ever added up to an id. `None`: that is not known any more.
-    #[must_use]
     pub(crate) fn entries_added_up_to(&self, id: Id) -> Option<u64> {
         let trimmed = self.added.saturating_sub(self.len as u64);
         let Some(first) = self.first_entry_id() else {
@@ -276,7 +267,6 @@ impl Log {
     }
 
     /// A consumer group's new `entries-read` after it reads `id`. `before` is its previous id, `read` its old counter.
-    #[must_use]
     pub(super) fn entries_read_after_delivery(&self, read: Option<u64>, before: Id, id: Id) -> Option<u64> {
         // Adding 1 is right only if no entry between `before` and `id` was trimmed or deleted.
         let is_trimmed = self.first_entry_id().is_none_or(|first| before < first);
@@ -289,7 +279,6 @@ impl Log {
 
     /// The lag of a group at `id` whose entries-read counter is `read`, or `None` if it is unknown. It is negative if
     /// `read` was set too high.
-    #[must_use]
     pub(super) fn lag_at(&self, read: Option<u64>, id: Id) -> Option<i64> {
         if self.added == 0 {
             return Some(0);
@@ -299,7 +288,6 @@ impl Log {
     }
 
     /// Heap bytes.
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         let mut bytes = self.nodes.capacity() * size_of::<Node>();
         let mut last: Option<&FieldNames> = None;

@@ -44,7 +44,6 @@ impl Stream {
     }
 
     /// The consumer group with this name.
-    #[must_use]
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
         self.groups.get(name)
     }
@@ -55,7 +54,6 @@ impl Stream {
     }
 
     /// Adds a consumer group. Returns `false` if there is one with this name already.
-    #[must_use]
     pub fn add_group(&mut self, name: &[u8], group: Group) -> bool {
         if self.groups.contains_key(name) {
             return false;
@@ -70,7 +68,6 @@ impl Stream {
     }
 
     /// Whether an entry is pending in a group, or exists and a group has not read it yet.
-    #[must_use]
     pub fn is_needed_by_any_group(&self, id: Id) -> bool {
         self.groups.values().any(|group| group.pending(id).is_some())
             || self.groups.values().any(|group| group.last_id < id) && self.log.get(id).is_some()
@@ -84,13 +81,11 @@ impl Stream {
     }
 
     /// The encoding's name for `OBJECT ENCODING`.
-    #[must_use]
     pub const fn encoding(&self) -> &'static str {
         "stream"
     }
 
     /// Heap bytes, including those of the value itself.
-    #[must_use]
     pub fn memory_usage(&self) -> usize {
         let groups = self.groups.iter();
         let groups =

@@ -42,19 +42,16 @@ impl FieldNames {
     }
 
     /// The names in `cells`, of which there are `count`.
-    #[must_use]
     pub(crate) fn from_cells(cells: &CellBuf, count: usize) -> Self {
         Self { cells: cells.0.as_slice().into(), count }
     }
 
     /// The number of fields.
-    #[must_use]
     pub const fn len(&self) -> usize {
         self.count
     }
 
     /// Whether there are no fields.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -194,13 +191,11 @@ pub struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     /// The number of fields.
-    #[must_use]
     pub const fn len(&self) -> usize {
         self.count
     }
 
     /// Whether there are no fields, which is never the case.
-    #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -215,7 +210,6 @@ impl<'a> Entry<'a> {
     }
 
     /// Whether the entry uses its node's shared field names.
-    #[must_use]
     pub(crate) const fn has_shared_fields(&self) -> bool {
         self.names.is_some()
     }
@@ -239,25 +233,21 @@ pub struct Node {
 
 impl Node {
     /// The id that the ids of the entries are relative to.
-    #[must_use]
     pub(crate) const fn base_id(&self) -> Id {
         self.base
     }
 
     /// The field names of all entries that do not store their own.
-    #[must_use]
     pub const fn fields(&self) -> &FieldNames {
         &self.fields
     }
 
     /// The number of entries.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// Whether the node has no entries. A stream never keeps an empty node.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
