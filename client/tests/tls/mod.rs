@@ -9,7 +9,7 @@ use std::{
 
 use authority::Authority;
 use rondache_client::{Bytes, Client, ClientBuilder, ClientError, ConfigError, LinkError, cache::Cache};
-use rondache_clients::mailbox::CloseReason;
+use rondache_connections::mailbox::CloseReason;
 use rondache_server::{Node, RunningNode, Settings, TlsSettings};
 use tempfile::TempDir;
 use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
+use rondache_common::arguments::Arguments;
 use rondache_protocol::command::{self, CommandSpec, DatabaseArgs, numbers};
-use rondache_vocabulary::arguments::Arguments;
 
 /// Denied keys and channels are truncated to this many bytes when they are shown.
 const DENIED_NAME_LEN_MAX: usize = 1024;

@@ -3,10 +3,10 @@
 use std::{ops::Range, sync::LazyLock};
 
 use bitflags::bitflags;
+use rondache_common::{DATABASES, arguments::Arguments, glob, number};
 use rondache_protocol::command::{
     self, AclCategories, ChannelArgs, CommandSpec, DatabaseArgs, Flags, KeyAccess, KeyFinder, for_each_key, numbers,
 };
-use rondache_vocabulary::{DATABASES, arguments::Arguments, glob, number};
 
 use crate::call::{Call, Denial};
 

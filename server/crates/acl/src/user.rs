@@ -3,8 +3,8 @@
 use std::{fmt, sync::Arc};
 
 use constant_time_eq::constant_time_eq_32;
+use rondache_common::arguments::Arguments;
 use rondache_protocol::command::CommandSpec;
-use rondache_vocabulary::arguments::Arguments;
 use sha2::{Digest as _, Sha256};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-use rondache_vocabulary::sample::{Expirations, ExpiringKey};
+use rondache_common::sample::{Expirations, ExpiringKey};
 use serde::{Deserialize, Serialize};
 
 use crate::{Recommendation, ReportContext, remedies};

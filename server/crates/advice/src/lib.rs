@@ -1,7 +1,7 @@
 //! Turns the samples of all members into a prediction for other sizes of the cluster, a forecast of avalanches, and
 //! advice.
 //!
-//! [`rondache_vocabulary::sample`] simulates caches of other sizes on a sample of the keys. Only the *change* in misses is
+//! [`rondache_common::sample`] simulates caches of other sizes on a sample of the keys. Only the *change* in misses is
 //! taken from it, and added to the real misses, because the sample's own hit ratio depends on which hot keys it happens
 //! to contain.
 //!
@@ -18,7 +18,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use rondache_vocabulary::{
+use rondache_common::{
     sample::{self, SHRINK_SIMULATION_BYTES_MIN, SIMULATED_SIZES, SimulatedMisses},
     shield::rules::{Options, Rules},
 };

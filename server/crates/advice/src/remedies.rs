@@ -3,7 +3,7 @@
 //! Each command is a rule for one prefix whose keys take part. `ttl-jitter` is never raised, because it also applies to
 //! every long value, such as a session.
 
-use rondache_vocabulary::shield::rules::{AUTO_LEASE_MS_MIN, Options};
+use rondache_common::shield::rules::{AUTO_LEASE_MS_MIN, Options};
 
 use crate::{
     AdvisedCommand, Recommendation, ReportContext, Severity,

@@ -1,6 +1,6 @@
 //! Turns a prediction into sentences of advice for operators.
 
-use rondache_vocabulary::shield::rules::Options;
+use rondache_common::shield::rules::Options;
 
 use super::{
     Advice, AdvisedCommand, KeyFamilyStats, Recommendation, ReportContext, Scenario, ScenarioSize, Severity, show_name,

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
 use hashbrown::{HashMap, HashSet};
+pub use rondache_common::WEIGHT_ONE;
 use rondache_protocol::bus::identity::{Identity, NodeId};
-pub use rondache_vocabulary::WEIGHT_ONE;
 use serde::{Deserialize, Serialize};
 
 /// A node's addresses, as others reach them.

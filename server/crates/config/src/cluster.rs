@@ -5,11 +5,11 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
+use rondache_common::options::Retention;
 use rondache_protocol::{
     bus::hello::{Refusal, VERSIONS},
     slot::WholeDatabases,
 };
-use rondache_vocabulary::options::Retention;
 
 use crate::{secret_file::SecretFile, settings::Settings};
 

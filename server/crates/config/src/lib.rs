@@ -19,6 +19,6 @@ pub mod shield;
 pub mod source;
 pub mod tls;
 
-pub use rondache_vocabulary::sizes;
+pub use rondache_common::sizes;
 
 pub use self::source::ConfigError;

@@ -8,8 +8,8 @@ use std::{
 };
 
 use rondache_acl::rules::absent::is_unsupported_name;
+use rondache_common::{DATABASES, glob, options::Format};
 use rondache_protocol::resp::inline::split_words;
-use rondache_vocabulary::{DATABASES, glob, options::Format};
 
 use crate::{
     parameters::{self, Parameter},

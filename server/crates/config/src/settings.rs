@@ -14,12 +14,12 @@ use std::{
 
 use parking_lot::Mutex;
 use rondache_acl::users::{Users, UsersError};
-use rondache_protocol::command;
-use rondache_vocabulary::{
+use rondache_common::{
     limits::EncodingLimits,
     options::{AccessPolicy, EventClass, EvictionExemptions, Format, RestoreChecks},
     shield::rules::Rules,
 };
+use rondache_protocol::command;
 
 use crate::{cluster::ClusterSettings, secret_file::SecretFile, tls::TlsSettings};
 

@@ -3,7 +3,7 @@
 //! A rule is a prefix, followed by the options that differ from the defaults, in the words of `SHIELD SET`. Bytes of a
 //! prefix that would be ambiguous are written as `\x20`, and the empty prefix as `*`.
 
-use rondache_vocabulary::shield::rules::{LAG_MS_MAX, LEASE_MS_MAX, Options, RULES_MAX, Rules};
+use rondache_common::shield::rules::{LAG_MS_MAX, LEASE_MS_MAX, Options, RULES_MAX, Rules};
 
 use crate::sizes;
 

@@ -34,6 +34,7 @@ use std::sync::{
 };
 
 use parking_lot::Mutex;
+use rondache_common::sample::SHRINK_SIMULATION_BYTES_MIN;
 use rondache_config::settings::{EvictionPolicy, Settings};
 use rondache_protocol::{
     bus::identity::Identity,
@@ -46,7 +47,6 @@ use rondache_store::{
     keyspace::Keyspace,
 };
 use rondache_system::{clock, os};
-use rondache_vocabulary::sample::SHRINK_SIMULATION_BYTES_MIN;
 use tikv_jemalloc_ctl::{epoch, stats};
 
 use self::{

@@ -1,6 +1,6 @@
 //! The state of a running node, which its threads share. [`Node`] holds all of it.
 //!
-//! This crate joins the store with the crates `memory`, `clients`, `peers` and `advice`. It executes no command, and
+//! This crate joins the store with the crates `memory`, `connections`, `peers` and `advice`. It executes no command, and
 //! serves no client's socket. Each module imports only those below it:
 //!
 //! | module | holds |

@@ -7,9 +7,9 @@
 
 use std::ops::Range;
 
+use rondache_common::number::parse_i64;
 use rondache_protocol::command::{CommandSpec, Flags, Group};
 use rondache_request::{args::Args, error::CommandError};
-use rondache_vocabulary::number::parse_i64;
 
 /// The most keys of a call that a signature examines, and the most other arguments.
 const EXAMINED_ARGS_MAX: usize = 16;

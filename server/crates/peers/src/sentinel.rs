@@ -1,9 +1,9 @@
 //! The member that Sentinel's clients get as their master. It follows from the slot table, so all nodes name the same.
 
 use rondache_cluster::member::NamedAddr;
+use rondache_common::DATABASES;
 use rondache_config::{cluster::PartitionPolicy, settings::Settings};
 use rondache_status::{ClusterStatus, MemberState, MemberStatus};
-use rondache_vocabulary::DATABASES;
 
 /// A member, and the address of its main port, which is given to Sentinel clients.
 pub type MemberWithAddr<'s> = (&'s MemberStatus, NamedAddr);

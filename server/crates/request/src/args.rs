@@ -2,8 +2,8 @@
 
 use std::sync::OnceLock;
 
+use rondache_common::{arguments::Arguments, number, string::SharedString};
 use rondache_protocol::resp::request::ArgRange;
-use rondache_vocabulary::{arguments::Arguments, number, string::SharedString};
 
 use crate::error::CommandError;
 

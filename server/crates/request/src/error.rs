@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use rondache_vocabulary::errors::{HllError, LcsError, RestoreError, WrongType};
+use rondache_common::errors::{HllError, LcsError, RestoreError, WrongType};
 
 /// Why a command failed. The text starts with the error's code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

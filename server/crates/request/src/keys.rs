@@ -1,10 +1,10 @@
 //! The slots that a request uses, and how it is split over them.
 
+use rondache_common::{DATABASES, SHARDS};
 use rondache_protocol::{
     command::{CommandSpec, ConnectionEffect, Flags, Group, Merge, Spread, for_each_key},
     slot::{Database, SLOTS},
 };
-use rondache_vocabulary::{DATABASES, SHARDS};
 
 use crate::{args::Args, error::CommandError};
 

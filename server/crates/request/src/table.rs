@@ -1,8 +1,8 @@
 //! The command or subcommand that a request calls.
 
+use rondache_common::arguments::Arguments;
 pub use rondache_protocol::command::numbers::{command_counter_count, counter_names, subcommand_counter_indexes};
 use rondache_protocol::command::{self, CommandSpec, numbers::subcommand_counter_index};
-use rondache_vocabulary::arguments::Arguments;
 
 use crate::args::Args;
 

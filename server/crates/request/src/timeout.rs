@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use rondache_common::number;
 use rondache_protocol::{
     command::{CommandSpec, TimeoutArg},
     resp::writer::ReplyWriter,
 };
-use rondache_vocabulary::number;
 
 use crate::{
     args::Args,

@@ -3,9 +3,9 @@
 use std::{cell::RefCell, rc::Rc};
 
 use mlua::{BString, Lua, MultiValue, Table, Value};
+use rondache_common::number::{parse_i64, write_f64};
 use rondache_protocol::resp::{request::ArgRange, writer::RespVersion};
 use rondache_request::{REDIS_VERSION, args::Args};
-use rondache_vocabulary::number::{parse_i64, write_f64};
 
 use crate::{
     convert::{ReplyFieldNames, ReplyReader},

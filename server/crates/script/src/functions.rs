@@ -14,8 +14,8 @@ use std::{
 
 use mlua::{Function, Lua, MultiValue, Value};
 use parking_lot::Mutex;
+use rondache_common::hashing::KeyedMap;
 use rondache_request::error::CommandError;
-use rondache_vocabulary::hashing::KeyedMap;
 
 use crate::{
     engine::Engine,

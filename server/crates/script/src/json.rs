@@ -428,7 +428,7 @@ impl Decoder<'_> {
         }
         let value = match is_plain {
             true => text.parse().ok(),
-            false => rondache_vocabulary::number::parse_f64(text.as_bytes())
+            false => rondache_common::number::parse_f64(text.as_bytes())
                 .or_else(|| text.trim_start_matches(['-', '+']).eq_ignore_ascii_case("nan").then_some(f64::NAN)),
         };
         match value {

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use parking_lot::Mutex;
-use rondache_vocabulary::hashing::KeyedMap;
+use rondache_common::hashing::KeyedMap;
 use sha1::{Digest as _, Sha1};
 
 use crate::flags::ScriptFlags;

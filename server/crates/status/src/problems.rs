@@ -1,7 +1,7 @@
 //! Problems with their remedies, and those that a cluster's status reveals.
 
 pub use rondache_advice::AdvisedCommand;
-use rondache_vocabulary::sizes::human_size;
+use rondache_common::sizes::human_size;
 use serde::{Deserialize, Serialize};
 
 use crate::{ClusterStatus, MemberState, MemberStatus};

@@ -1,7 +1,7 @@
 //! What members report for the console and for `rondache advise`: a few figures all the time, and details when asked.
 
 use rondache_advice::NodeObservation;
-use rondache_vocabulary::sample::{Expirations, Family, HotKey};
+use rondache_common::sample::{Expirations, Family, HotKey};
 use serde::{Deserialize, Serialize};
 
 use super::problems::Problem;
@@ -66,7 +66,7 @@ pub struct MemberDetails {
     pub problems: Vec<Problem>,
 }
 
-/// The counters of a rule of the shield: see [`rondache_vocabulary::shield::tally::Report`].
+/// The counters of a rule of the shield: see [`rondache_common::shield::tally::Report`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleCounts {
     /// The rule's prefix.

@@ -48,9 +48,9 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64, Ordering},
 };
 
+use rondache_common::size_class;
+pub use rondache_common::{DATABASES, SHARDS};
 use rondache_protocol::slot::{Database, WholeDatabases};
-use rondache_vocabulary::size_class;
-pub use rondache_vocabulary::{DATABASES, SHARDS};
 
 use self::{
     databases::Flushed,

@@ -1,6 +1,6 @@
 //! Collections, and the types of values.
 
-pub use rondache_vocabulary::errors::WrongType;
+pub use rondache_common::errors::WrongType;
 
 use crate::types::{
     flat::{FlatForm, Flatten},

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-pub use rondache_vocabulary::options::EventClass;
+pub use rondache_common::options::EventClass;
 
 /// The events that an observer wants.
 ///

@@ -2,8 +2,8 @@
 
 use std::{borrow::Cow, ops::Range};
 
-pub(crate) use rondache_vocabulary::string::next_piece_len;
-pub use rondache_vocabulary::string::{LongString, SharedString};
+pub(crate) use rondache_common::string::next_piece_len;
+pub use rondache_common::string::{LongString, SharedString};
 
 use super::compressed::Compressed;
 

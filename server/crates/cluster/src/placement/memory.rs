@@ -8,8 +8,8 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+pub use rondache_common::WEIGHT_MAX;
 use rondache_protocol::bus::identity::Identity;
-pub use rondache_vocabulary::WEIGHT_MAX;
 
 use crate::member::{MemberInfo, WEIGHT_ONE};
 

@@ -14,9 +14,9 @@ use std::{
     ops::Range,
 };
 
+pub(crate) use rondache_common::HOLDERS_MAX;
+pub use rondache_common::REPLICAS_MAX;
 use rondache_protocol::bus::identity::Identity;
-pub(crate) use rondache_vocabulary::HOLDERS_MAX;
-pub use rondache_vocabulary::REPLICAS_MAX;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
 

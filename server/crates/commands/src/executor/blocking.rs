@@ -15,8 +15,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use rondache_clients::client::Clients;
 use rondache_config::settings::Settings;
+use rondache_connections::client::Clients;
 use rondache_node::{
     Node,
     session::{ReplyMode, Session, caller::Caller},

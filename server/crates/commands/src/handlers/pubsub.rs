@@ -1,6 +1,6 @@
 //! Publish and subscribe: <https://valkey.io/commands/?group=pubsub>.
 
-use rondache_clients::hub::channels::{SubscriptionKind, Subscriptions};
+use rondache_connections::hub::channels::{SubscriptionKind, Subscriptions};
 use rondache_node::session::ReplyMode;
 use rondache_protocol::{bus::forward::ChannelKind, resp::writer::ReplyWriter};
 use rondache_request::{args::Args, error::CommandResult};

@@ -1,6 +1,6 @@
 //! Parameters of the cluster: joining, weight, and what all nodes must agree on.
 
-use rondache_vocabulary::REPLICAS_MAX;
+use rondache_common::REPLICAS_MAX;
 
 use super::{Parameter, ValueFormat, cluster_texts as texts};
 use crate::{

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use rondache_common::{DATABASES, WEIGHT_MAX, WEIGHT_ONE};
 use rondache_protocol::{bus::secret::SECRET_LEN_MIN, slot::WholeDatabases};
-use rondache_vocabulary::{DATABASES, WEIGHT_MAX, WEIGHT_ONE};
 
 use super::texts;
 use crate::{

@@ -2,7 +2,7 @@
 
 use super::{Parameter, ValueFormat};
 
-/// Defines a parameter for a numeric field of [`EncodingLimits`](rondache_vocabulary::limits::EncodingLimits).
+/// Defines a parameter for a numeric field of [`EncodingLimits`](rondache_common::limits::EncodingLimits).
 macro_rules! limit {
     ($name:literal, $form:expr, $field:ident, $doc:literal) => {
         Parameter::number($name, $form, |s| s.encoding.$field as i64, |s, v| s.encoding.$field = v as _, $doc)

@@ -1,7 +1,7 @@
 //! Parameters of memory, eviction, and expiry.
 
+use rondache_common::options::EvictionExemptions;
 use rondache_protocol::slot::WholeDatabases;
-use rondache_vocabulary::options::EvictionExemptions;
 
 use super::{
     Parameter, ValueFormat,

@@ -1,7 +1,7 @@
 //! Parameters of sockets, clients and threads.
 
+use rondache_common::DATABASES;
 use rondache_protocol::resp::request::RequestLimits;
-use rondache_vocabulary::DATABASES;
 
 use super::{Parameter, ValueFormat, texts};
 use crate::{secret_file::SecretFile, settings::DebugCommandAccess};

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 
-use rondache_vocabulary::options::EventClass;
+use rondache_common::options::EventClass;
 
 use crate::{
     settings::{OutputLimit, OutputLimits},

@@ -6,7 +6,7 @@ use rondache_acl::{
     user::{DEFAULT_USER, User},
     users::Users,
 };
-use rondache_clients::client::Client;
+use rondache_connections::client::Client;
 
 use super::{
     Session,

@@ -15,7 +15,8 @@ pub mod written;
 use std::sync::Arc;
 
 use rondache_acl::user::User;
-use rondache_clients::{
+use rondache_config::settings::Settings;
+use rondache_connections::{
     client::Client,
     hub::{
         PushHub,
@@ -23,7 +24,6 @@ use rondache_clients::{
         tracking::{Options, Tracker, TrackingState},
     },
 };
-use rondache_config::settings::Settings;
 use rondache_peers::routing::guard::ALWAYS_LATE_MS;
 use rondache_protocol::{
     bus::forward::{LoadWaitMode, Preface, RequestOptions},

@@ -9,8 +9,8 @@ use rondache_acl::{
     log::{AclLog, Context, Event, Reason},
     user::User,
 };
-use rondache_clients::client::{Client, write_client_list_line};
 use rondache_config::settings::SettingsCell;
+use rondache_connections::client::{Client, write_client_list_line};
 use rondache_protocol::command::lookup;
 use rondache_request::{args::Args, error::CommandError, table::LastCommand};
 use rondache_system::clock;

@@ -11,7 +11,7 @@ use std::{
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rondache_clients::client::Client;
+use rondache_connections::client::Client;
 use rondache_protocol::{
     bus::forward::RequestOptions,
     command::{self, Flags},

@@ -1,9 +1,9 @@
-//! Lets the crates `peers` and `clients` count memory without depending on the crate `memory`.
+//! Lets the crates `peers` and `connections` count memory without depending on the crate `memory`.
 
 use std::{io, sync::Arc, thread::JoinHandle};
 
 use bytes::Bytes;
-use rondache_clients::hub::MessageMeter;
+use rondache_connections::hub::MessageMeter;
 use rondache_memory::{Memory, budget::InFlightCharge};
 use rondache_peers::meter::{self, Meter};
 

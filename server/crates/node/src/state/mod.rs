@@ -22,8 +22,8 @@ use std::sync::{Arc, OnceLock};
 use crossbeam_utils::CachePadded;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rondache_clients::{client::Clients, hub, pause};
 use rondache_config::settings::{Settings, SettingsCell};
+use rondache_connections::{client::Clients, hub, pause};
 use rondache_peers::Cluster;
 use rondache_protocol::{
     bus::identity::NodeId,

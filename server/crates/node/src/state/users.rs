@@ -13,8 +13,8 @@ use rondache_acl::{
     user::User,
     users::{Users, UsersError},
 };
-use rondache_clients::{client::Client, hub::channels::SubscriptionKind, mailbox::CloseReason};
 use rondache_config::settings::Settings;
+use rondache_connections::{client::Client, hub::channels::SubscriptionKind, mailbox::CloseReason};
 use rondache_peers::catalog::{self, ItemKey};
 use rondache_protocol::bus::hello::Refusal;
 use rondache_request::error::CommandError;

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use rondache_clients::client::TOPOLOGY_CAPABILITY;
+use rondache_connections::client::TOPOLOGY_CAPABILITY;
 use rondache_node::Node;
 
 /// Changes within this time cause only one message, because hundreds of slots may move at once.
@@ -41,8 +41,8 @@ fn push_to_clients(node: &Node, version: u64) {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
-    use rondache_clients::client::Client;
     use rondache_config::settings::Settings;
+    use rondache_connections::client::Client;
 
     use super::*;
 

@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rondache_clients::{
+use rondache_config::settings::Settings;
+use rondache_connections::{
     client::{self, Client},
     mailbox::CloseReason,
 };
-use rondache_config::settings::Settings;
 use rondache_memory::budget::SMALL_BUFFER_BYTES_MAX;
 use rondache_node::Node;
 use rondache_system::clock;

@@ -19,11 +19,11 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use rondache_clients::{client::Client, mailbox::CloseReason};
 use rondache_commands::{
     executor::batch::{BatchMode, Input},
     handlers::registry,
 };
+use rondache_connections::{client::Client, mailbox::CloseReason};
 use rondache_node::{
     Node,
     session::{

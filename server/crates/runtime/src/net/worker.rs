@@ -15,8 +15,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_clients::mailbox::CloseReason;
 use rondache_commands::handlers::scripting::sharing;
+use rondache_connections::mailbox::CloseReason;
 use rondache_node::{
     Node,
     state::{activity::IDLE_ROUND_MS, progress},

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use rondache_clients::hub::broadcasts::{EncodedMessages, QUEUE_BYTES_MAX};
+use rondache_connections::hub::broadcasts::{EncodedMessages, QUEUE_BYTES_MAX};
 use rondache_memory::budget::InFlightCharge;
 use rondache_node::Node;
 use rondache_peers::{bus::stream::BusStream, problems, routing::PeerIndex};

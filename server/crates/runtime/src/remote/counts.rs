@@ -1,4 +1,4 @@
-//! Fetches the other nodes' [numbers of subscribers](rondache_clients::hub::counts), over one connection to each.
+//! Fetches the other nodes' [numbers of subscribers](rondache_connections::hub::counts), over one connection to each.
 //!
 //! A peer's counts last as long as that connection. No published messages share it, so an UNSUBSCRIBE never waits
 //! behind them. A node of 0.3 neither asks nor replies: its subscribers are not counted, and no client waits for it.

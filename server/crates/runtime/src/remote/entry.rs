@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rondache_clients::hub::broadcasts::take_published_bytes;
 use rondache_commands::{
     executor::{
         batch::{
@@ -22,6 +21,7 @@ use rondache_commands::{
     handlers::{generic, registry, timing},
 };
 use rondache_config::settings::Settings;
+use rondache_connections::hub::broadcasts::take_published_bytes;
 use rondache_node::{
     Node,
     session::{

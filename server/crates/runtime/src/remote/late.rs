@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rondache_clients::hub::late::DeferredFrameQueue;
+use rondache_connections::hub::late::DeferredFrameQueue;
 use rondache_node::{
     Node,
     state::{

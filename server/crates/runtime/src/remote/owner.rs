@@ -16,11 +16,11 @@ use std::{
 
 use bytes::{Buf, BytesMut};
 use hashbrown::HashMap;
-use rondache_clients::{
+use rondache_commands::executor::batch::{BatchEnd, REPLY_FLUSH_THRESHOLD_BYTES};
+use rondache_connections::{
     client::{Client, Clients},
     hub::late::{DeferredFrameQueue, write_invalidation},
 };
-use rondache_commands::executor::batch::{BatchEnd, REPLY_FLUSH_THRESHOLD_BYTES};
 use rondache_memory::budget::InFlightCharge;
 use rondache_node::{
     Node,

@@ -1,6 +1,6 @@
 //! Kept keys: those that are never evicted.
 
-pub use rondache_vocabulary::options::EvictionExemptions;
+pub use rondache_common::options::EvictionExemptions;
 
 use crate::{SHARDS, Store};
 

@@ -20,11 +20,11 @@ mod string;
 
 use std::{borrow::Cow, cell::Cell, ops::Range, sync::Arc};
 
+pub use rondache_common::options::AccessPolicy;
 use rondache_protocol::{
     bus::{changes::Kind as ChangeKind, identity::WriteId, replicate::SlotPosition},
     slot::Database,
 };
-pub use rondache_vocabulary::options::AccessPolicy;
 
 pub use self::{
     collection::CollectionMut,

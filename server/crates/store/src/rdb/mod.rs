@@ -24,8 +24,8 @@ mod zipmap;
 
 use std::borrow::Cow;
 
-pub use rondache_vocabulary::errors::RestoreError;
-pub use rondache_vocabulary::options::{Format, RestoreChecks};
+pub use rondache_common::errors::RestoreError;
+pub use rondache_common::options::{Format, RestoreChecks};
 
 use self::input::Input;
 use crate::{entry::Value, object::Object, string::StringRef, types::limits::EncodingLimits, util::crc64};

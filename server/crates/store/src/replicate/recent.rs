@@ -4,8 +4,8 @@
 
 use std::collections::VecDeque;
 
+pub use rondache_common::options::Retention;
 use rondache_protocol::bus::{identity::WriteId, replicate::WriteWithReply};
-pub use rondache_vocabulary::options::Retention;
 
 /// A longer reply is not stored. The client of a retry gets the error that the outcome is unknown.
 pub(crate) const REPLY_LEN_MAX: usize = 1024;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rondache_common::sample::{Expirations, ExpiringKey};
 use rondache_protocol::tables::Freshness;
-use rondache_vocabulary::sample::{Expirations, ExpiringKey};
 
 use super::{
     miniatures::KeyId,

@@ -4,7 +4,7 @@
 //! `user:7:name` and `user:bob` both belong to `user:*`. Keys such as `user:bob:name` create one family per user. When
 //! these fill the table, they are merged into their parent prefix.
 
-pub use rondache_vocabulary::sample::Family;
+pub use rondache_common::sample::Family;
 
 use super::miniatures::SampledKey;
 

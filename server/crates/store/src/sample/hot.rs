@@ -1,6 +1,6 @@
 //! The keys that are read most, by Space-Saving (Metwally et al., ICDT 2005) over a sample of the reads.
 
-pub use rondache_vocabulary::sample::HotKey;
+pub use rondache_common::sample::HotKey;
 
 use super::miniatures::KeyId;
 

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use hashbrown::HashTable;
-pub use rondache_vocabulary::sample::{SIMULATED_SIZES, UNLIMITED_SIZE_INDEX};
+pub use rondache_common::sample::{SIMULATED_SIZES, UNLIMITED_SIZE_INDEX};
 
 use super::families::MissCause;
 use crate::{

@@ -31,7 +31,7 @@ use std::{
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
-pub use rondache_vocabulary::sample::{Expirations, SimulatedMisses};
+pub use rondache_common::sample::{Expirations, SimulatedMisses};
 
 use self::{
     evicted::EvictedCollections,

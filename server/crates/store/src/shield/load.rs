@@ -15,8 +15,8 @@
 //! All functions are transitions of this state. They get the time as an argument.
 
 use bitflags::bitflags;
-pub(crate) use rondache_vocabulary::shield::load::DELETE_TO_COMMIT_GRACE_MS;
-pub use rondache_vocabulary::shield::load::{Lease, WrappingTime};
+pub(crate) use rondache_common::shield::load::DELETE_TO_COMMIT_GRACE_MS;
+pub use rondache_common::shield::load::{Lease, WrappingTime};
 
 use super::rules::{LEASE_MS_MAX, RuleTimes};
 

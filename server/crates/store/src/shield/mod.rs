@@ -27,4 +27,4 @@ pub(crate) mod records;
 #[cfg(test)]
 mod simulation;
 
-pub use rondache_vocabulary::shield::{rules, symptoms, tally};
+pub use rondache_common::shield::{rules, symptoms, tally};

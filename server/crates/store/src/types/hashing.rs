@@ -5,8 +5,8 @@
 //! collection has far more collisions than chance allows, it changes from XXH3, which is fast, to SipHash, which is
 //! designed to resist such attacks: see `MemberHasher`.
 
-pub use rondache_vocabulary::hashing::{HashSeeds, KeyedHashBuilder, KeyedMap, init_hash_seeds};
-use rondache_vocabulary::hashing::{hash_seeds, keyed_sip_hasher};
+pub use rondache_common::hashing::{HashSeeds, KeyedHashBuilder, KeyedMap, init_hash_seeds};
+use rondache_common::hashing::{hash_seeds, keyed_sip_hasher};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The hash function of a large collection.

@@ -15,4 +15,4 @@ pub mod set;
 pub mod stream;
 pub mod zset;
 
-pub use rondache_vocabulary::limits;
+pub use rondache_common::limits;

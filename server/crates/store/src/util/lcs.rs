@@ -1,6 +1,6 @@
 //! Longest common subsequence.
 
-pub use rondache_vocabulary::errors::LcsError;
+pub use rondache_common::errors::LcsError;
 
 /// A run of bytes that both strings have in common, as inclusive index ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,4 +3,4 @@
 pub mod crc64;
 pub mod lcs;
 
-pub use rondache_vocabulary::{glob, number};
+pub use rondache_common::{glob, number};

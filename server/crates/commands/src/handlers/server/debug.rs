@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use rondache_clients::client::Client;
 use rondache_config::settings::{DebugCommandAccess, Settings};
+use rondache_connections::client::Client;
 use rondache_request::{
     args::Args,
     error::{CommandError, CommandResult},

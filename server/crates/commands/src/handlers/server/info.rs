@@ -6,8 +6,8 @@ use std::{
     sync::atomic::Ordering::Relaxed,
 };
 
-use rondache_clients::{client::ClientFacts, hub::channels::SubscriptionKind};
 use rondache_config::{parameters, settings::EvictionPolicy, shield::show_prefix, sizes::human_size};
+use rondache_connections::{client::ClientFacts, hub::channels::SubscriptionKind};
 use rondache_node::{Node, report::stats::WorkerStats, state::waits::WaitCause};
 use rondache_request::{REDIS_VERSION, args::Args, error::CommandResult, table};
 use rondache_store::databases::DbSize;

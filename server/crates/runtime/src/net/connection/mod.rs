@@ -29,12 +29,12 @@ use std::{
 };
 
 use bytes::BufMut;
-use rondache_clients::{hub::broadcasts::take_published_bytes, mailbox::CloseReason};
 use rondache_commands::executor::{
     batch::{BatchEnd, BatchMode, DelayReason, Input},
     room::evict_in_steps,
 };
 use rondache_config::settings::OutputLimit;
+use rondache_connections::{hub::broadcasts::take_published_bytes, mailbox::CloseReason};
 use rondache_memory::budget::{InFlightCharge, SMALL_BUFFER_BYTES_MAX};
 use rondache_node::{
     Node,

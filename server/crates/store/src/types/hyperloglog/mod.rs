@@ -12,7 +12,7 @@ mod dense;
 mod estimate;
 mod sparse;
 
-pub use rondache_vocabulary::errors::HllError;
+pub use rondache_common::errors::HllError;
 
 use estimate::{Histogram, estimate, register_and_rank};
 use sparse::SetOutcome;

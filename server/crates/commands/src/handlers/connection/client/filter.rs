@@ -1,6 +1,6 @@
 //! The filters of CLIENT LIST and CLIENT KILL. A client must meet all conditions. `NOT-` before an option negates it.
 
-use rondache_clients::client::{self, Client, ClientClass, ClientFacts};
+use rondache_connections::client::{self, Client, ClientClass, ClientFacts};
 use rondache_request::{args::Args, error::CommandError};
 use rondache_store::{DATABASES, util::number};
 

@@ -5,7 +5,7 @@ mod tracking;
 
 use std::sync::Arc;
 
-use rondache_clients::{
+use rondache_connections::{
     client::{Client, TOPOLOGY_CAPABILITY, write_client_list_line},
     mailbox::CloseReason,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rondache_clients::{client::Client, hub::tracking::Options};
+use rondache_connections::{client::Client, hub::tracking::Options};
 use rondache_node::session::Session;
 use rondache_request::{
     args::Args,
