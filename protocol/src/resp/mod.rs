@@ -13,7 +13,7 @@ pub mod client;
 pub mod decoder;
 pub mod double;
 pub mod inline;
-pub(crate) mod number;
+pub mod number;
 pub mod request;
 pub mod value;
 pub mod writer;

@@ -1,8 +1,10 @@
-//! Integers in the protocol's headers.
+//! Integers in the protocol's headers and in arguments.
 
 /// Parses a decimal integer that fills `text` completely, in the one spelling the protocol allows: an optional `-`, no
 /// `+`, no leading zeros, no blanks, no `-0`.
-pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
+#[inline]
+#[must_use]
+pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),

@@ -6,6 +6,7 @@
 mod long_double;
 
 pub use long_double::LongDouble;
+pub use rondache_protocol::resp::number::parse_i64;
 
 use std::io::Write;
 
@@ -14,36 +15,6 @@ const MAX_PLAIN_INTEGER: f64 = (i64::MAX / 2) as f64;
 
 /// The longest text that [`parse_f64`] accepts.
 const MAX_FLOAT_CHARS: usize = 5 * 1024;
-
-/// Parses a canonical signed 64-bit integer.
-///
-/// Accepts only the text that `write_i64` would print: no plus sign, no leading zeros, no spaces, no `-0`. So an
-/// accepted string can be stored as an integer and printed unchanged.
-#[inline]
-pub fn parse_i64(text: &[u8]) -> Option<i64> {
-    // "-9223372036854775808" is the longest.
-    if text.is_empty() || text.len() > 20 {
-        return None;
-    }
-    let (negative, digits) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        _ => (false, text),
-    };
-    match digits {
-        [b'0'] if !negative => return Some(0),
-        [b'1'..=b'9', ..] => {}
-        _ => return None,
-    }
-    let mut magnitude: u64 = 0;
-    for &byte in digits {
-        let digit = byte.wrapping_sub(b'0');
-        if digit > 9 {
-            return None;
-        }
-        magnitude = magnitude.checked_mul(10)?.checked_add(u64::from(digit))?;
-    }
-    if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
-}
 
 /// Parses a canonical unsigned 64-bit integer, as strictly as [`parse_i64`].
 pub fn parse_u64(text: &[u8]) -> Option<u64> {

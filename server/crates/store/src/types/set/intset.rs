@@ -115,33 +115,12 @@ impl IntSet {
     }
 }
 
-/// Parses an integer in its canonical decimal form: no sign except `-`, no leading zeros, within 64 bits.
-pub(super) fn parse_canonical(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        digits => (false, digits),
-    };
-    match digits {
-        [b'0'] if !negative => return Some(0),
-        [b'1'..=b'9', ..] if digits.len() <= 19 => {}
-        _ => return None,
-    }
-    let mut number = 0_i64;
-    for &digit in digits {
-        if !digit.is_ascii_digit() {
-            return None;
-        }
-        // Accumulate the number as a negative one, because `i64::MIN` has no positive counterpart.
-        number = number.checked_mul(10)?.checked_sub(i64::from(digit - b'0'))?;
-    }
-    if negative { Some(number) } else { number.checked_neg() }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;
+    use rondache_common::number::parse_i64;
 
     use super::*;
 
@@ -170,16 +149,16 @@ mod tests {
         #[test]
         fn only_canonical_texts_are_integers(text in "-?[0-9]{0,21}") {
             let canonical = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
-            prop_assert_eq!(parse_canonical(text.as_bytes()), canonical);
+            prop_assert_eq!(parse_i64(text.as_bytes()), canonical);
         }
     }
 
     #[test]
     fn the_bounds_of_64_bits_parse() {
         for number in [i64::MIN, i64::MAX, 0, -1] {
-            assert_eq!(parse_canonical(number.to_string().as_bytes()), Some(number));
+            assert_eq!(parse_i64(number.to_string().as_bytes()), Some(number));
         }
-        assert_eq!(parse_canonical(b"9223372036854775808"), None);
-        assert_eq!(parse_canonical(b"+1"), None);
+        assert_eq!(parse_i64(b"9223372036854775808"), None);
+        assert_eq!(parse_i64(b"+1"), None);
     }
 }

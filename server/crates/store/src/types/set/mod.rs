@@ -7,7 +7,9 @@ mod intset;
 #[cfg(test)]
 mod tests;
 
-use self::intset::{IntSet, parse_canonical};
+use rondache_common::number::parse_i64;
+
+use self::intset::IntSet;
 use super::{
     bytestr::ByteStr,
     flat::{Buffer, FlatEncoding, FlatForm, Flatten},
@@ -62,7 +64,7 @@ impl Set {
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
         match &self.0 {
-            Repr::Ints(ints) => parse_canonical(member).is_some_and(|number| ints.contains(number)),
+            Repr::Ints(ints) => parse_i64(member).is_some_and(|number| ints.contains(number)),
             Repr::Packed(packed) => packed.find(member).is_some(),
             Repr::Table(table) => table.contains(member),
         }
@@ -104,7 +106,7 @@ impl Set {
             return false;
         };
         let admits_ints = limits.set_max_intset_entries > 0 || ints.len() > 0;
-        if let Some(number) = parse_canonical(member).filter(|_| admits_ints) {
+        if let Some(number) = parse_i64(member).filter(|_| admits_ints) {
             let is_new = ints.insert(number);
             if ints.len() > limits.set_max_intset_entries {
                 self.become_table();
@@ -148,7 +150,7 @@ impl Set {
     /// Removes `member`. Returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
-            Repr::Ints(ints) => parse_canonical(member).is_some_and(|number| ints.remove(number)),
+            Repr::Ints(ints) => parse_i64(member).is_some_and(|number| ints.remove(number)),
             Repr::Packed(packed) => {
                 let found = packed.find(member);
                 found.inspect(|&at| packed.remove_at(at, 1)).is_some()
