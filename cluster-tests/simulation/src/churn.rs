@@ -1,7 +1,7 @@
 //! How even the shares stay, and how much data moves, during long random series of joins and leaves.
 //!
 //! `cargo slow-test churn:: -- --nocapture` prints the table. The environment variables `RONDACHE_CHURN_STEPS` (steps
-//! per row) and `RONDACHE_CHURN_SEED` change the length and the random series.
+//! per row) and `TEST_SEED` change the length and the random series.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -232,7 +232,7 @@ fn u64_from_env_var(name: &str) -> Option<u64> {
 #[test]
 #[expect(clippy::print_stdout, reason = "the table is what the test is run for by hand")]
 fn shares_stay_even_and_little_moves() {
-    let seed = u64_from_env_var("RONDACHE_CHURN_SEED").unwrap_or(1);
+    let seed = u64_from_env_var("TEST_SEED").unwrap_or(1);
     println!("seed {seed}, one replica; lightest and heaviest share; what moved against the minimum, worst and mean");
     println!(
         "nodes kind     steps owners      owners+copies owners moved data moved  slots within a zone, runs, sharers"

@@ -27,7 +27,7 @@
 //! wait in BLPOP, one caches values, and an operator changes the catalog.
 //!
 //! `RONDACHE_SIM_SEEDS=500 cargo slow-test clusters::` runs many seeds.
-//! `RONDACHE_SIM_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
+//! `TEST_SEED=123` runs one again, and `RONDACHE_SIM_TRACE=1` shows its steps.
 
 mod ailing;
 mod booting;

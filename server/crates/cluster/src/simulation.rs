@@ -50,11 +50,11 @@ pub fn info(id: u128, generation: u64) -> MemberInfo {
 /// The seeds of a scenario begin at a multiple of this number.
 const SEEDS_PER_SCENARIO: u64 = 1_000_000;
 
-/// The seeds of a scenario. `RONDACHE_SIM_SEED` names a single one. Otherwise `RONDACHE_SIM_SEEDS` sets their number
+/// The seeds of a scenario. `TEST_SEED` names a single one. Otherwise `RONDACHE_SIM_SEEDS` sets their number
 /// (default: `usual`), and `RONDACHE_SIM_FIRST` the offset of the first.
 fn seeds(scenario: u64, usual: u64) -> Vec<u64> {
     let number = |name: &str| env::var(name).ok().and_then(|value| value.parse().ok());
-    if let Some(seed) = number("RONDACHE_SIM_SEED") {
+    if let Some(seed) = number("TEST_SEED") {
         return if seed / SEEDS_PER_SCENARIO == scenario { vec![seed] } else { Vec::new() };
     }
     let first = number("RONDACHE_SIM_FIRST").unwrap_or(0);
