@@ -58,7 +58,9 @@ async fn measure_failover() -> Result<(), Error> {
     wait_for_owners(&client, own.len()).await?;
     let seen = Arc::new(CallStats::default());
     let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(call_for_ever(client.clone(), Arc::clone(&seen)))).collect();
-    let (mut every_second, mut errors, mut slowest_us) = (interval(Duration::from_secs(1)), 0, 0);
+    let mut every_second = interval(Duration::from_secs(1));
+    let mut errors = 0;
+    let mut slowest_us = 0;
     every_second.tick().await;
     for second in 1..=seconds {
         every_second.tick().await;

@@ -195,7 +195,8 @@ async fn generate_load(addr: SocketAddr, way: &'static str) -> Result<Vec<Durati
             let mut http = HttpClient::connect(addr).await?;
             // The connections start at different times. Otherwise all would send their requests at the same moment.
             sleep(Duration::from_secs(1) * number / REQUESTS_PER_S).await;
-            let (mut pace, mut times) = (interval(Duration::from_secs(1) * CONNECTIONS / REQUESTS_PER_S), Vec::new());
+            let mut pace = interval(Duration::from_secs(1) * CONNECTIONS / REQUESTS_PER_S);
+            let mut times = Vec::new();
             while Instant::now() < until {
                 pace.tick().await;
                 let id = if fastrand::bool() { HOT_PRODUCT_ID } else { fastrand::u32(..PRODUCTS) };

@@ -215,7 +215,8 @@ impl Inner {
     /// Returns an error if a command is longer than nodes accept.
     #[inline]
     pub(crate) fn check_len(&self, cmd: &Cmd) -> Result<(), ClientError> {
-        let (len, limit) = (cmd.encoded_len(), self.config.command_len_max);
+        let len = cmd.encoded_len();
+        let limit = self.config.command_len_max;
         if len > limit {
             return Err(RequestError::TooLarge { len, limit }.into());
         }

@@ -42,7 +42,8 @@ impl Inner {
     /// Returns when two PINGs in a row have failed on the node's shared connection. A blocked connection is silent
     /// anyway, so it cannot show that the node's machine is gone.
     async fn wait_until_unresponsive(&self, link: &NodeLink) {
-        let (config, mut failures) = (&self.config.link, 0);
+        let config = &self.config.link;
+        let mut failures = 0;
         while failures < 2 {
             tokio::time::sleep(config.keepalive.min(config.silence_max)).await;
             match link.conn().request(Payload::One(&Cmd::new("PING")), Instant::now() + config.silence_max).await {

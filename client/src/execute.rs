@@ -188,7 +188,8 @@ impl Inner {
             }
         });
         let outcomes = join_all(sent).await;
-        let (mut again, mut pause) = (Vec::new(), Duration::ZERO);
+        let mut again = Vec::new();
+        let mut pause = Duration::ZERO;
         for (group, (outcome, after, latency)) in groups.into_iter().zip(outcomes) {
             self.note_if_silent(&group.link, &outcome, latency);
             let name = group.link.name();
@@ -274,8 +275,8 @@ impl Inner {
             let Some(entry) = entries.get_mut(*place) else {
                 continue;
             };
-            let (owner, is_redirected) =
-                (entry.slot.and_then(|slot| topology.owner(slot)).map(Arc::as_ptr), entry.attempts.is_redirected());
+            let owner = entry.slot.and_then(|slot| topology.owner(slot)).map(Arc::as_ptr);
+            let is_redirected = entry.attempts.is_redirected();
             let replica = entry.slot.filter(|_| reads_replicas && entry.attempts.is_first());
             let target = replica.and_then(|slot| self.choose_read_node(&topology, slot)).or_else(|| {
                 let link = entry.attempts.next_target(&topology, entry.slot)?;
@@ -327,10 +328,8 @@ impl Inner {
 fn resend_rules(entries: &[BatchEntry<'_>], unanswered: &[usize]) -> HashMap<usize, ResendRule> {
     let mut strictest_later = HashMap::new();
     let resend = |place: &usize| {
-        let (own, later) = (
-            entries[*place].cmd.resend_rule(),
-            strictest_later.entry(entries[*place].slot).or_insert(ResendRule::Always),
-        );
+        let own = entries[*place].cmd.resend_rule();
+        let later = strictest_later.entry(entries[*place].slot).or_insert(ResendRule::Always);
         let resend = if own <= *later { own } else { ResendRule::Never };
         *later = own.min(*later);
         (*place, resend)

@@ -75,7 +75,8 @@ impl Inner {
         }
         // If the runtime of the refresh task has ended, the task restarts in the caller's runtime.
         self.start_refreshing()?;
-        let (started, mut state) = (Instant::now(), self.watch_state());
+        let started = Instant::now();
+        let mut state = self.watch_state();
         let known = timeout_at(deadline.into(), state.wait_for(|state| !matches!(state, State::Unknown))).await;
         let after = deadline.saturating_duration_since(started);
         match known {
@@ -99,10 +100,12 @@ impl Inner {
 impl RefreshTask {
     async fn run(self) {
         let Some(inner) = self.0.upgrade() else { return };
-        let (refresher, interval) = (inner.refresher.clone(), inner.config.refresh_interval);
+        let refresher = inner.refresher.clone();
+        let interval = inner.config.refresh_interval;
         let mut pause = if inner.is_ready() { interval } else { Duration::ZERO };
         drop(inner);
-        let (mut failures, mut failing_since) = (0, None);
+        let mut failures = 0;
+        let mut failing_since = None;
         loop {
             refresher.wait_for_request(pause).await;
             let Some(inner) = self.0.upgrade().filter(|inner| !inner.is_closed()) else {
@@ -188,7 +191,9 @@ pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration)
 
 /// Asks nodes until one replies: first those of the current topology, then the seeds, then all other known nodes.
 async fn fetch_topology_from_any_node(inner: &Arc<Inner>) -> Result<Topology, Vec<(Arc<NodeLink>, ClientError)>> {
-    let (mut remaining, mut asked, mut failures) = (nodes_to_query(inner).into_iter(), JoinSet::new(), Vec::new());
+    let mut remaining = nodes_to_query(inner).into_iter();
+    let mut asked = JoinSet::new();
+    let mut failures = Vec::new();
     let limit = inner.config.link.connect_timeout * 2;
     loop {
         if let Some(next) = remaining.next() {

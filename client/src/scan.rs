@@ -168,7 +168,8 @@ impl ScanCursor {
     /// Requests the page at the cursor.
     async fn request_page(&mut self) -> Result<Value, ClientError> {
         let cmd = Cmd::new(self.name).optional(self.key.as_ref()).arg(&self.cursor).args(&self.options);
-        let (inner, limit) = (&self.client.inner, self.client.deadline);
+        let inner = &self.client.inner;
+        let limit = self.client.deadline;
         let until = Instant::now() + limit;
         if matches!(self.nodes, NodesToScan::Unknown) {
             inner.wait_until_ready(until).await?;

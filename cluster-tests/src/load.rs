@@ -109,7 +109,8 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let progress = Arc::new(Progress::new(addrs.len() * clients));
         let of = |addr: SocketAddr, keys: String| {
-            let (stop, progress) = (stop.clone(), progress.clone());
+            let stop = stop.clone();
+            let progress = progress.clone();
             tokio::spawn(async move {
                 let seen = run_mixed_workload(addr, keys, stop, &progress).await;
                 progress.record_client_end();
@@ -195,7 +196,8 @@ async fn send_and_record(
     let key = |family: &str| format!("{family}:{name}:{at}");
     match command {
         "SET" => {
-            let (key, value) = (key("value"), format!("{round}"));
+            let key = key("value");
+            let value = format!("{round}");
             conn.call(&[b"SET", key.as_bytes(), value.as_bytes()]).await?;
             seen.values.insert(key, value);
         }
@@ -241,7 +243,8 @@ pub async fn fill(addr: SocketAddr, prefix: &str, count: u64, value_len: usize) 
         let end = (next + DEPTH).min(count);
         conn.send(|out| {
             for index in next..end {
-                let (key, value) = (format!("{prefix}:{index}"), value_of(index, value_len));
+                let key = format!("{prefix}:{index}");
+                let value = value_of(index, value_len);
                 crate::wire::push_request(out, &[b"SET", key.as_bytes(), value.as_bytes()]);
             }
         })
@@ -268,7 +271,8 @@ pub async fn count_missing_or_changed(
 ) -> Result<u64, WireError> {
     const DEPTH: u64 = 200;
     let mut conn = Conn::open(addr).await?;
-    let (mut next, mut wrong) = (0, 0);
+    let mut next = 0;
+    let mut wrong = 0;
     while next < count {
         let end = (next + DEPTH).min(count);
         conn.send(|out| {

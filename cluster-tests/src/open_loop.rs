@@ -105,7 +105,8 @@ impl OpenLoop {
     pub async fn start(addrs: &[SocketAddr], schedule: &Schedule) -> std::io::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let sent = Arc::new(AtomicU64::new(0));
-        let (mut windows, mut tasks) = (Vec::new(), Vec::new());
+        let mut windows = Vec::new();
+        let mut tasks = Vec::new();
         let count = (addrs.len() * schedule.connections) as u64;
         let progress = Arc::new(Progress::new(count as usize));
         for index in 0..count {
@@ -119,7 +120,8 @@ impl OpenLoop {
                 RequestSender { schedule: schedule.clone(), interval, due, stop: stop.clone(), sent: sent.clone() };
             tasks.push(tokio::spawn(asker.run(write, index)));
             tasks.push(tokio::spawn({
-                let (progress, window) = (progress.clone(), window.clone());
+                let progress = progress.clone();
+                let window = window.clone();
                 async move {
                     record_replies(read, dues, &window, &progress).await;
                     progress.record_client_end();

@@ -28,12 +28,14 @@ fn predicted_hit_ratio(advice: &Value, size: &str) -> f64 {
 /// Runs a cache-aside client on about 100 MB of keys, a few of which get most reads. Returns its hit ratio.
 fn measure_hit_ratio(mut link: redis::Connection) -> f64 {
     const READS: usize = 64_000;
-    let (mut rng, mut noise) = (fastrand::Rng::with_seed(1), vec![0; 8 << 20]);
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut noise = vec![0; 8 << 20];
     rng.fill(&mut noise);
     let mut misses = 0;
     for _ in 0..READS / 32 {
         let numbers = Vec::from_iter((0..32).map(|_| (40_000.0 * rng.f64().powi(4)) as usize));
-        let (mut reads, mut writes) = (redis::pipe(), redis::pipe());
+        let mut reads = redis::pipe();
+        let mut writes = redis::pipe();
         numbers.iter().for_each(|number| _ = reads.get(format!("item:{number}")));
         let found: Vec<Option<Vec<u8>>> = reads.query(&mut link).expect("no error");
         for (number, _) in numbers.iter().zip(found).filter(|(_, value)| value.is_none()) {
@@ -429,7 +431,8 @@ fn transaction_and_script_cannot_ask_for_advice() {
 
 /// Sends a request to the console, and returns the response's status code and body.
 pub(crate) fn console_request(node: SocketAddr, line: &str, authorization: &str) -> (u16, String) {
-    let (mut socket, mut response) = (wire::connect_with_timeouts(node), String::new());
+    let mut socket = wire::connect_with_timeouts(node);
+    let mut response = String::new();
     write!(socket, "{line} HTTP/1.0\r\nauthorization: {authorization}\r\n\r\n").expect("an open port");
     socket.read_to_string(&mut response).expect("a response");
     (response[9..12].parse().expect("a status"), response.split_once("\r\n\r\n").expect("a body").1.to_owned())
@@ -438,7 +441,8 @@ pub(crate) fn console_request(node: SocketAddr, line: &str, authorization: &str)
 #[test]
 fn token_shows_its_users_names_only_and_ends_with_the_password() {
     let node = NodeProcess::start_standalone(&[]);
-    let (admin, mut link) = (node.configured_addr("admin-listen"), node.connect());
+    let admin = node.configured_addr("admin-listen");
+    let mut link = node.connect();
     for prefix in ["public", "secret"] {
         (0..400).for_each(|number| call::<()>(&mut link, &format!("SET {prefix}:{number} hidden-value")));
         call::<()>(&mut link, &format!("SHIELD SET {prefix}:"));

@@ -84,10 +84,13 @@ impl Attacker {
 
 async fn proxy_connection(attacker: SharedAttacker, dialer: TcpStream, target: SocketAddr) -> io::Result<()> {
     let mut ends = [dialer, TcpStream::connect(target).await?];
-    let (mut dialled, mut carried, mut attacks) = (Vec::new(), [0; 2], 0);
+    let mut dialled = Vec::new();
+    let mut carried = [0; 2];
+    let mut attacks = 0;
     loop {
         let mut read = [0, 1].map(|_| Vec::with_capacity(64 * 1024));
-        let ([dialer, accepter], [of_dialer, of_accepter]) = (&mut ends, &mut read);
+        let [dialer, accepter] = &mut ends;
+        let [of_dialer, of_accepter] = &mut read;
         let from = tokio::select! { _ = dialer.read_buf(of_dialer) => 0, _ = accepter.read_buf(of_accepter) => 1 };
         dialled.extend_from_slice(&read[0]);
         let is_handshake = carried[from] < HANDSHAKE_LEN_MIN;
@@ -111,7 +114,8 @@ async fn proxy_datagrams(attacker: SharedAttacker, socket: UdpSocket, target: So
     let mut buf = [0; 2048];
     loop {
         let len = socket.recv(&mut buf).await?;
-        let (genuine, mut changed) = (&buf[..len], buf[..len].to_vec());
+        let genuine = &buf[..len];
+        let mut changed = buf[..len].to_vec();
         changed[fastrand::usize(..len)] ^= 1;
         attacker.lock().recorded.extend_from_slice(genuine);
         attacker.lock().genuine_datagrams += 1;
@@ -134,7 +138,8 @@ async fn intercept(attacker: SharedAttacker, own: IpAddr, target: SocketAddr) ->
 }
 
 async fn start_intercepted_cluster(network: &Network, attacker: &SharedAttacker) -> Vec<NodeProcess> {
-    let (own, mut nodes) = (network.test_process_addr(), Vec::<NodeProcess>::new());
+    let own = network.test_process_addr();
+    let mut nodes = Vec::<NodeProcess>::new();
     for machine in 0..2 {
         let addr = SocketAddr::new(network.addr(machine), ports::find_free());
         intercept(attacker.clone(), own, (addr.ip(), addr.port() + BUS_OFFSET).into()).await.expect("a free port");
@@ -181,7 +186,8 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
     };
     let attacker = SharedAttacker::default();
     let mut nodes = start_intercepted_cluster(&network, &attacker).await;
-    let (key, piece) = (PLAINTEXT_MARKER.as_bytes(), PLAINTEXT_MARKER.repeat(WRITE_LEN / PLAINTEXT_MARKER.len()));
+    let key = PLAINTEXT_MARKER.as_bytes();
+    let piece = PLAINTEXT_MARKER.repeat(WRITE_LEN / PLAINTEXT_MARKER.len());
     let mut writes = 0;
     for attack in [Attack::FlipBit, Attack::Repeat, Attack::Cut, Attack::Reflect, Attack::Replace] {
         // Write through each node. At the key's owner the attack hits the replication stream, otherwise the forwarded

@@ -176,13 +176,16 @@ async fn reads_from_replicas_do_not_wait_for_a_frozen_owner() {
 async fn tables_return_no_error_and_no_old_value_when_a_node_is_killed() {
     let mut cluster = ClusterProcess::start(3, &[]);
     let client = client_seeded_with(&cluster, &[0]).await;
-    let (cache, rounds, last_round) =
-        (Cache::new(client.clone()), Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
+    let cache = Cache::new(client.clone());
+    let rounds = Arc::new(AtomicU64::new(0));
+    let last_round = Arc::new(AtomicU64::new(u64::MAX));
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..16 {
-        let (version, rounds, last_round) = (Arc::new(AtomicU64::new(0)), rounds.clone(), last_round.clone());
-        let (origin, table) =
-            (version.clone(), cache.table(&format!("table{task}"), Duration::from_secs(600)).local(task % 2 * 100));
+        let version = Arc::new(AtomicU64::new(0));
+        let rounds = rounds.clone();
+        let last_round = last_round.clone();
+        let origin = version.clone();
+        let table = cache.table(&format!("table{task}"), Duration::from_secs(600)).local(task % 2 * 100);
         let table: Table<u8, u64> = table.loader(move |_| std::future::ready(Ok(origin.load(SeqCst))));
         tasks.spawn(async move {
             while rounds.fetch_add(1, SeqCst) < last_round.load(SeqCst) {

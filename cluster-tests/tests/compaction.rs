@@ -86,7 +86,8 @@ fn long_values_that_need_many_times_the_memory_are_imported_and_loaded() {
     pipeline_for_keys::<()>(&mut source.connect(), 0..600, |key| Cmd::set(key, page(key)));
     let arguments = ["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"];
     let mut node = NodeProcess::start_standalone(&arguments);
-    let (from, to) = (format!("redis://{}", source.addr()), node.addr().to_string());
+    let from = format!("redis://{}", source.addr());
+    let to = node.addr().to_string();
     let import = Command::new(binary()).args(["import", &from, "--node", &to]).output().expect("it runs");
     assert!(import.status.success(), "{import:?}");
     call::<()>(&mut node.connect(), "SAVE");

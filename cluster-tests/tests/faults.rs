@@ -123,14 +123,16 @@ fn published_messages_soon_take_the_way_around_a_cut_link() {
     }
     let network = Network::new(3).expect("three machines");
     let nodes = machines::start(&network, 3, &["--threads", "1"]);
-    let (mut publisher, mut subscriber) = (nodes[0].connect_raw(), nodes[1].connect_raw());
+    let mut publisher = nodes[0].connect_raw();
+    let mut subscriber = nodes[1].connect_raw();
     subscriber.send("SUBSCRIBE news");
     subscriber.read_until(":1|");
     publisher.query_line("PUBLISH news before");
     subscriber.read_until("before|");
 
     network.cut_link(0, 1).expect("`ip` works");
-    let (cut, receiving) = (Instant::now(), thread::spawn(move || subscriber.read_until("after|")));
+    let cut = Instant::now();
+    let receiving = thread::spawn(move || subscriber.read_until("after|"));
     while !receiving.is_finished() {
         assert!(cut.elapsed() < Duration::from_secs(15), "no message has arrived since the cut");
         publisher.query_line("PUBLISH news after");

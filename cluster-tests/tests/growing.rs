@@ -30,7 +30,8 @@ fn wait_for_blocked(cluster: &mut ClusterProcess, count: usize) {
 fn waiting_clients_keep_their_turns_and_scripts_stay_known_when_a_node_joins() {
     const QUEUES: usize = 40;
     let mut cluster = ClusterProcess::start(2, &[]);
-    let (mut control, mut waiting) = (cluster.nodes[0].connect_raw(), Vec::new());
+    let mut control = cluster.nodes[0].connect_raw();
+    let mut waiting = Vec::new();
     let digest = control.query_text("EVAL return(redis.sha1hex('return(7)')) 0");
     control.assert_reply(&format!("EVAL return(7) 0|EVALSHA {digest} 0"), ":7|:7|");
     for turn in 0..4 {
@@ -57,13 +58,15 @@ fn waiting_clients_keep_their_turns_and_scripts_stay_known_when_a_node_joins() {
 fn three_nodes_look_like_one_server() {
     let mut cluster = ClusterProcess::start(3, &[]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
-    let (entry, other) = (&cluster.nodes[0], &cluster.nodes[1]);
-    let (mut client, mut redirected) = (entry.connect_raw(), Wire::connect(entry.redirect_addr()));
+    let entry = &cluster.nodes[0];
+    let other = &cluster.nodes[1];
+    let mut client = entry.connect_raw();
+    let mut redirected = Wire::connect(entry.redirect_addr());
     other.connect_raw().assert_reply("CONFIG SET slowlog-log-slower-than 0", "+OK|");
     client.assert_reply("CLIENT SETNAME shop", "+OK|");
     (0..300).for_each(|key| client.assert_reply(&format!("SET page:{key} v|SET other:{key} v"), "+OK|+OK|"));
-    let (log, addr) =
-        (other.connect_raw().query_text("SLOWLOG GET 100"), client.clone_stream().local_addr().expect("an address"));
+    let log = other.connect_raw().query_text("SLOWLOG GET 100");
+    let addr = client.clone_stream().local_addr().expect("an address");
     let found = [
         (log.contains("shop") && log.contains(&addr.to_string())).to_string(),
         info_number(entry, "connected_slaves").to_string(),
@@ -224,7 +227,8 @@ struct Relays {
 
 /// Starts a node whose bus is reached only through a relay that delays all traffic.
 fn start_high_latency_node(seed: Option<&NodeProcess>, relays: Arc<Mutex<Relays>>) -> NodeProcess {
-    let (port, relay) = (ports::find_free(), TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
+    let port = ports::find_free();
+    let relay = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let advertised = format!("--advertise=127.0.0.1:{port}@{}", relay.local_addr().expect("an address").port());
     thread::spawn(move || {
         for outer in relay.incoming().map_while(Result::ok) {
@@ -246,7 +250,8 @@ fn join_of_a_distant_node_does_not_wait_for_each_round_trip() {
     let mut first = start_high_latency_node(None, Arc::default());
     first.wait_ready();
     let mut second = start_high_latency_node(Some(&first), Arc::default());
-    let (mut client, began) = (first.connect_raw(), Instant::now());
+    let mut client = first.connect_raw();
+    let began = Instant::now();
     // Keep the first node busy with PINGs, because a busy node hands its slots off at the slowest pace.
     second.wait_until("has its share", |second| {
         client.assert_reply(&["PING"; 300].join("|"), &"+PONG|".repeat(300));

@@ -76,7 +76,8 @@ fn node_that_leaves_serves_while_new_clients_arrive() {
     cluster.nodes[1].wait_ready();
     assert_eq!(cluster.nodes[1].connect_raw().query_text("RONDACHE WEIGHT 0"), "OK");
     wait_until_slot_tables_agree(&mut cluster.nodes);
-    let (leaving, began) = (&mut cluster.nodes[1], Instant::now());
+    let leaving = &mut cluster.nodes[1];
+    let began = Instant::now();
     leaving.terminate();
     leaving.wait_until("has served for a while", |node| {
         assert_eq!(node.connect_raw().query_text("SET key value"), "OK");

@@ -89,7 +89,8 @@ fn full_nodes_keep_equal_numbers_of_own_keys() {
 #[test]
 fn owner_evicts_by_the_policy_for_a_smaller_replica() {
     let cluster = start(2, &["--maxmemory-policy", "volatile-lru"]);
-    let (large, small) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let large = &cluster.nodes[0];
+    let small = &cluster.nodes[1];
     configure(small, "maxmemory", "32mb");
     run_for_each_key(large, 0..500, set).expect("there is room");
     run_for_each_key(large, 500..25_000, |key| Cmd::set_ex(key, VALUE, 3600)).expect("there are keys to evict");
@@ -101,7 +102,8 @@ fn owner_evicts_by_the_policy_for_a_smaller_replica() {
 #[test]
 fn small_writes_evict_few_large_collections_for_a_replica() {
     let cluster = start(2, &[]);
-    let (large, small) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let large = &cluster.nodes[0];
+    let small = &cluster.nodes[1];
     configure(small, "maxmemory", "32mb");
     let is_owned = |&tag: &u32| run_for_each_key(large, tag..tag + 1, set).is_ok() && owned_key_count(large) > 0;
     let tag = (0..100).find(is_owned).expect("the node owns half of the slots");
@@ -162,7 +164,8 @@ fn used_memory_equals_the_allocators_figure_after_slots_have_moved() {
     cluster.wait_settled(3);
     for node in &mut cluster.nodes {
         node.wait_until("holds only its share, and knows its memory", |node| {
-            let (used, allocated) = (memory_info(node, "used_memory"), memory_info(node, "allocator_allocated"));
+            let used = memory_info(node, "used_memory");
+            let allocated = memory_info(node, "allocator_allocated");
             // Allow some difference: the allocator also counts the free blocks in its per-thread caches.
             used < before - 10 * MIB && used.abs_diff(allocated) <= allocated / 50 + 6 * MIB
         });

@@ -76,7 +76,8 @@ fn password_changes_in_three_steps_without_a_restart() {
 
 #[test]
 fn password_file_outranks_what_acl_save_has_stored() {
-    let ((passwords, path), (_users, acl)) = (file_with("old\n \nnew\n"), file_with("user shop on >word ~* +@all\n"));
+    let (passwords, path) = file_with("old\n \nnew\n");
+    let (_users, acl) = file_with("user shop on >word ~* +@all\n");
     let mut node = NodeProcess::start_standalone(&["--requirepass-file", &path, "--aclfile", &acl]);
     let mut wire = node.connect_raw();
     assert!(wire.query(&["AUTH", " "]).unwrap().as_error().is_some());

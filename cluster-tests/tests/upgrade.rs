@@ -54,8 +54,10 @@ async fn rolling_restart(cluster: &mut ClusterProcess, seen: &mut ClientResults,
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = ".ci/ignored upgrade"]
 async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
-    let (old, new) = (binary(), PathBuf::from(std::env::var_os("TEST_NEXT_BINARY").expect("TEST_NEXT_BINARY is set")));
-    let (mut cluster, mut seen) = (block_in_place(|| ClusterProcess::start(NODES, &[])), ClientResults::default());
+    let old = binary();
+    let new = PathBuf::from(std::env::var_os("TEST_NEXT_BINARY").expect("TEST_NEXT_BINARY is set"));
+    let mut cluster = block_in_place(|| ClusterProcess::start(NODES, &[]));
+    let mut seen = ClientResults::default();
     load::fill(cluster.nodes[0].addr(), "old", KEYS, 64).await.expect("the nodes serve");
     for program in [&new, &old, &new] {
         rolling_restart(&mut cluster, &mut seen, program).await;

@@ -109,7 +109,9 @@ impl<'a> Cache<'a> {
 
     /// Says if no cached key matches a template, or if its keys have no rule.
     pub(crate) async fn doubts_about(&self, template: &Template) -> Result<Vec<String>> {
-        let (source, pattern, mut doubts) = (&template.source, template.pattern(), Vec::new());
+        let source = &template.source;
+        let pattern = template.pattern();
+        let mut doubts = Vec::new();
         if self.find_key(&pattern).await?.is_none() {
             doubts.push(match self.find_key(&format!("*{pattern}*")).await? {
                 Some(key) => format!(
@@ -134,7 +136,8 @@ impl<'a> Cache<'a> {
     }
 
     async fn find_key(&self, pattern: &str) -> Result<Option<Bytes>> {
-        let (mut cursor, mut keys): (String, Vec<Bytes>) = ("0".to_owned(), Vec::new());
+        let mut cursor: String = "0".to_owned();
+        let mut keys: Vec<Bytes> = Vec::new();
         let began = Instant::now();
         while began.elapsed() < SAMPLE_TIME_MAX {
             (cursor, keys) =

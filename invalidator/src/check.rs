@@ -77,7 +77,8 @@ pub(crate) fn oid_of(name: &str) -> String {
 
 /// Checks the limit of the log, the publication and the tables. Such problems stop only a first start.
 pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Findings> {
-    let (mut findings, publication) = (Findings::default(), &config.postgres.publication);
+    let mut findings = Findings::default();
+    let publication = &config.postgres.publication;
     // Require all kinds of changes. Reject `publish_via_partition_root`, which hides the TRUNCATE of a partition. From
     // version 18 on, UPDATE fails if the replica identity has a generated column that is not published.
     let sql = format!(
@@ -140,7 +141,8 @@ async fn check_table(
     publication: &str,
     findings: &mut Findings,
 ) -> Result<Shape> {
-    let (literal, mut shape) = (escape_literal(name), Shape::default());
+    let literal = escape_literal(name);
+    let mut shape = Shape::default();
     // A table's entry in pg_type gets a new version when the table is renamed.
     let sql = format!(
         "SELECT c.oid::regclass, c.oid, t.xmin, relkind = 'p', c.oid IN (SELECT indrelid FROM pg_index WHERE indisprimary AND indimmediate)
@@ -163,7 +165,8 @@ async fn check_table(
         "SELECT attname FROM pg_attribute
          WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum"
     );
-    let (logged, comments_before) = (primary.query::<1>(&sql).await?.into_flattened(), findings.script.len());
+    let logged = primary.query::<1>(&sql).await?.into_flattened();
+    let comments_before = findings.script.len();
     let columns = BTreeSet::from_iter(table.keys.iter().flat_map(Template::columns));
     if let Some(column) = columns.iter().find(|column| !logged.iter().any(|name| name == *column)) {
         findings.add_sql_comment(&format!(
@@ -181,7 +184,8 @@ async fn check_table(
         .replace("$publication", &escape_literal(publication))
         .replace("$table", &oid)
         .replace("$columns", &format!("ARRAY[{}]::name[]", list(escape_literal)));
-    let (mut steps, mut unpublished) = (String::new(), BTreeSet::new());
+    let mut steps = String::new();
+    let mut unpublished = BTreeSet::new();
     for [part, oid, is_logged, has_identity, full_would_harm, is_partial, began_empty, links, file, columns] in
         primary.query(&sql).await?
     {

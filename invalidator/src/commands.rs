@@ -44,7 +44,8 @@ pub(crate) async fn check(config: &Config) -> Result<()> {
         return Err(Error::NotReady(vec!["-- Review the lines above, and run them in psql.".to_owned()]));
     }
     servers.open_for_replication().await?;
-    let (cache, mut doubts) = (Cache::connect(config).await?, BTreeSet::new());
+    let cache = Cache::connect(config).await?;
+    let mut doubts = BTreeSet::new();
     let used = cache.shapes().await?;
     for (name, shape) in shapes.iter().filter(|_| !used.is_empty()) {
         if used.get(name).is_none_or(|used| used.head != shape.head) {
@@ -91,7 +92,8 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     let create = "pg_create_logical_replication_slot('rondache_dry_run_' || pg_backend_pid(), 'pgoutput', true)";
     let [slot] = stream.query_row(&format!("SELECT slot_name FROM {create}")).await?;
     let (reader, writer) = stream.start_replication(&slot, &config.postgres.publication).await?;
-    let (mut changes, done) = (ChangeStream::new(config, &servers, reader).await?, Cell::new(0));
+    let mut changes = ChangeStream::new(config, &servers, reader).await?;
+    let done = Cell::new(0);
     tracing::info!(slot, "reading the log");
     let printing = async {
         loop {
@@ -122,7 +124,8 @@ struct Instance<'a> {
 /// Runs the invalidator. A permanent error ends the program only during startup. After that every error is retried, so
 /// that the metrics keep reporting the replication slot.
 pub(crate) async fn run(config: &Config) -> Result<Infallible> {
-    let (mut instance, problems) = (Instance::default(), Problems::default());
+    let mut instance = Instance::default();
+    let problems = Problems::default();
     loop {
         let Err(error) = async {
             let servers = Servers::find(&config.postgres).await?;
@@ -153,7 +156,8 @@ impl<'a> Instance<'a> {
         servers: &Servers<'a>,
         problems: &Problems,
     ) -> Result<Infallible> {
-        let (postgres, primary) = (&config.postgres, &mut servers.open_primary().await?);
+        let postgres = &config.postgres;
+        let primary = &mut servers.open_primary().await?;
         let before = std::mem::replace(&mut self.left_out, servers.left_out().collect());
         self.is_slot_broken |= before.iter().any(|host| !self.left_out.contains(host));
         slot::update_metrics(primary, postgres).await?;

@@ -82,7 +82,8 @@ async fn execute(options: Options) -> Result<()> {
 /// unhandled signals.
 async fn run_until_signal<T>(work: impl Future<Output = Result<T>>) -> Result<()> {
     let listen = |kind| signal(kind).map_err(|error| Error::System("handle signals", error));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     tokio::select! {
         ended = work => ended.map(drop),
         _ = interrupt.recv() => Ok(()),

@@ -68,7 +68,8 @@ impl<'a> DelayQueue<'a> {
 
     /// Returns `first`, and pops the following entries as long as their time has come and `is_ready` accepts them.
     fn take_due_group(&self, first: QueuedBatch<'a>, is_ready: impl Fn(&Batch<'_>) -> bool) -> Vec<QueuedBatch<'a>> {
-        let (mut entries, now) = (self.entries.borrow_mut(), Instant::now());
+        let mut entries = self.entries.borrow_mut();
+        let now = Instant::now();
         let count = entries.iter().take_while(|entry| entry.due <= now && is_ready(&entry.batch)).count();
         [first].into_iter().chain(entries.drain(..count)).collect()
     }
@@ -83,12 +84,16 @@ pub(crate) async fn run(
     let mut changes = ChangeStream::new(config, servers, reader).await?;
     let mut visibility = CommitVisibility::new(servers).await?;
     let room = Semaphore::new(QUEUED_BYTES_MAX);
-    let (deleted_once, deleted_twice, done) = (DelayQueue::default(), DelayQueue::default(), Cell::new(0));
+    let deleted_once = DelayQueue::default();
+    let deleted_twice = DelayQueue::default();
+    let done = Cell::new(0);
     // A prefix takes a visit of all keys, so the passes leave it to `prefixes`, and go on with the other tables.
-    let (due_prefixes, confirmed) = (RefCell::new(BTreeSet::new()), Cell::new(0));
+    let due_prefixes = RefCell::new(BTreeSet::new());
+    let confirmed = Cell::new(0);
     let prefixes = async {
         loop {
-            let (position, began) = (done.get(), Instant::now());
+            let position = done.get();
+            let began = Instant::now();
             cache.invalidate(due_prefixes.take()).await?;
             confirmed.set(position);
             sleep(CONFIRM_INTERVAL.max(began.elapsed())).await;

@@ -50,30 +50,40 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
     };
     Ok(match input.try_get_u8()? {
         b'B' => {
-            let (commit_start, _time, xid) = (input.try_get_u64()?, input.try_get_u64()?, input.try_get_u32()?);
+            let commit_start = input.try_get_u64()?;
+            let _time = input.try_get_u64()?;
+            let xid = input.try_get_u32()?;
             Event::Begin { commit_start, xid }
         }
         b'C' => {
-            let (_flags, _start, end) = (input.try_get_u8()?, input.try_get_u64()?, input.try_get_u64()?);
+            let _flags = input.try_get_u8()?;
+            let _start = input.try_get_u64()?;
+            let end = input.try_get_u64()?;
             Event::Commit { end }
         }
         b'R' => {
-            let (oid, _schema, name, _kind) =
-                (input.try_get_u32()?, read_c_string(input)?, read_c_string(input)?, take(input, 1)?);
+            let oid = input.try_get_u32()?;
+            let _schema = read_c_string(input)?;
+            let name = read_c_string(input)?;
+            let _kind = take(input, 1)?;
             let mut identity = Vec::new();
             for index in 0..input.try_get_u16()?.into() {
-                let (flags, column, _type) = (input.try_get_u8()?, read_c_string(input)?, take(input, 8)?);
+                let flags = input.try_get_u8()?;
+                let column = read_c_string(input)?;
+                let _type = take(input, 8)?;
                 identity.extend((flags & 1 == 1).then_some((column, index)));
             }
             Event::Relation { oid, name, identity }
         }
         kind @ (b'I' | b'U' | b'D') => {
-            let (oid, first) = (input.try_get_u32()?, read_tuple(input, &[])?);
+            let oid = input.try_get_u32()?;
+            let first = read_tuple(input, &[])?;
             let second = input.has_remaining().then(|| read_tuple(input, &first)).transpose()?;
             Event::Rows { oid, rows: [first].into_iter().chain(second).collect(), is_update: kind == b'U' }
         }
         b'T' => {
-            let (count, _options) = (input.try_get_u32()?, input.try_get_u8()?);
+            let count = input.try_get_u32()?;
+            let _options = input.try_get_u8()?;
             Event::Truncate { oids: (0..count).map(|_| input.try_get_u32()).collect::<Result<_, _>>()? }
         }
         // Origin and Type messages, which do not affect keys.
@@ -83,7 +93,8 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
 }
 
 fn read_tuple<'a>(input: &mut &'a [u8], old: &[Option<&'a str>]) -> Result<Tuple<'a>> {
-    let (_kind, count) = (input.try_get_u8()?, input.try_get_u16()?);
+    let _kind = input.try_get_u8()?;
+    let count = input.try_get_u16()?;
     let column = |index: usize| match input.try_get_u8()? {
         b'n' => Ok(None),
         // An unchanged TOAST value (a large value stored out of line), which the new row omits. Take it from the old

@@ -47,7 +47,8 @@ async fn role_of(config: &PostgresConfig, host: &str, kept: &mut Option<Connecti
 
 impl<'a> Servers<'a> {
     pub(crate) async fn find(config: &'a PostgresConfig) -> Result<Self> {
-        let (mut roles, mut errors) = (Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut errors = Vec::new();
         for host in &config.hosts {
             let role = role_of(config, host, &mut None).await.map_err(|error| errors.push(error));
             roles.push((host.as_str(), role.unwrap_or(Role::Down)));

@@ -79,7 +79,8 @@ pub(crate) async fn watch(
     at_start: &Shapes,
     problems: &Problems,
 ) -> Result<Infallible> {
-    let (mut primary, mut known) = (servers.open_primary().await?, cache.shapes().await?);
+    let mut primary = servers.open_primary().await?;
+    let mut known = cache.shapes().await?;
     loop {
         let began = Instant::now();
         let found = check::all(&mut primary, config).await?;

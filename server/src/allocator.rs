@@ -56,7 +56,8 @@ impl Mallctl {
     /// # Safety
     /// `In`, `Out` and the input's value must match this control's description in jemalloc's manual.
     unsafe fn call<In, Out: Default>(&self, mut input: In) -> Option<Out> {
-        let (mut output, mut len) = (Out::default(), size_of::<Out>());
+        let mut output = Out::default();
+        let mut len = size_of::<Out>();
         let (old, old_len) =
             if len == 0 { (ptr::null_mut(), ptr::null_mut()) } else { (&raw mut output, &raw mut len) };
         let new = if size_of::<In>() == 0 { ptr::null_mut() } else { &raw mut input };

@@ -161,7 +161,8 @@ fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
         let _ = rustix::process::setsid();
         return Ok(false);
     }
-    let (mut args, mut daemon) = (cli::arguments(), Command::new(env::current_exe()?));
+    let mut args = cli::arguments();
+    let mut daemon = Command::new(env::current_exe()?);
     daemon
         .arg0(args.next().unwrap_or_default())
         .args(args)

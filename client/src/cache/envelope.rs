@@ -97,8 +97,9 @@ impl Envelope {
             _ => Bytes::new(),
         };
         std::iter::from_fn(move || {
-            let (codec, version, load_ms) =
-                (rest.try_get_u8().ok()?, rest.try_get_u16_le().ok()?, rest.try_get_u32_le().ok()?);
+            let codec = rest.try_get_u8().ok()?;
+            let version = rest.try_get_u16_le().ok()?;
+            let load_ms = rest.try_get_u32_le().ok()?;
             let stamps = rest.try_get_u64_le().ok()?;
             let mut time = || rest.try_get_u64_le().ok();
             let loaded_at_ms = time()?;

@@ -66,8 +66,8 @@ pub(super) struct LoadLimit {
 
 impl LoadLimit {
     pub(super) fn new(loads_max: usize, queue_max: usize) -> Self {
-        let (loads_max, semaphore) =
-            (loads_max.max(1), |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS))));
+        let loads_max = loads_max.max(1);
+        let semaphore = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
         Self { loads_max, permits: semaphore(loads_max), places: semaphore(loads_max.saturating_add(queue_max)) }
     }
 
@@ -87,7 +87,8 @@ impl LoadLimit {
             },
             None => own.await,
         };
-        let (limit, nested_load_permit) = (Arc::clone(&self.permits), Arc::new(Semaphore::new(1)));
+        let limit = Arc::clone(&self.permits);
+        let nested_load_permit = Arc::new(Semaphore::new(1));
         Arc::new(Permit {
             _held: held.ok(),
             table,

@@ -252,10 +252,12 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
     }
 
     async fn run_jobs(self: Arc<Self>, mut jobs: Vec<LoadJob<K, V, E>>, outer: Option<Arc<Permit>>) {
-        let (mut loads, mut pause) = (JoinSet::new(), POLL_INTERVAL_MAX / 16);
+        let mut loads = JoinSet::new();
+        let mut pause = POLL_INTERVAL_MAX / 16;
         for round in 0u64.. {
             let permit = self.cache.limit.acquire_permit(Arc::as_ptr(&self).addr(), outer.as_ref()).await;
-            let (asked_at, stamps) = (LogicalTime::now(), self.stamps_of(&jobs).await);
+            let asked_at = LogicalTime::now();
+            let stamps = self.stamps_of(&jobs).await;
             let steps = join_in_chunks(jobs.iter_mut().zip(stamps), |(job, stamps)| {
                 self.fetch_value_or_lease(job, stamps, asked_at)
             })
@@ -300,7 +302,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             Ok(stamps) => stamps,
             Err(failure) => return NextJobStep::Load(Err(failure)),
         };
-        let (store, name) = (&self.cache.store, job.flight.name.clone());
+        let store = &self.cache.store;
+        let name = job.flight.name.clone();
         // If tags change faster than loads end, no process can use another's value, and they would load in turn.
         let is_in_vain = job.seen_stamps.len() > STAMP_CHANGES_MAX;
         job.seen_stamps.extend((!is_in_vain && !job.seen_stamps.contains(&stamps)).then_some(stamps));
@@ -310,8 +313,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             Ok(fetched) => fetched,
             Err(failure) => return NextJobStep::Load(Err(failure)),
         };
-        let (now_ms, (dated, own)) =
-            (store.now_ms(), value.as_ref().and_then(|stored| self.decode_stored(stored)).unzip());
+        let now_ms = store.now_ms();
+        let (dated, own) = value.as_ref().and_then(|stored| self.decode_stored(stored)).unzip();
         let is_new = job.stored != value && own.as_ref().is_some_and(|own| own.stamps == stamps);
         if let Some(dated) = dated.filter(|dated| is_new && now_ms < dated.life.fresh_until_ms) {
             job.flight.publish(Ok(dated), asked_at);
@@ -352,7 +355,9 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
 
     async fn load(self: Arc<Self>, leased: Vec<(LoadJob<K, V, E>, Lease)>, permit: Arc<Permit>) {
         let keys: Vec<K> = leased.iter().map(|(job, _)| job.key.clone()).collect();
-        let (count, began, began_at) = (keys.len(), Instant::now(), LogicalTime::now());
+        let count = keys.len();
+        let began = Instant::now();
+        let began_at = LogicalTime::now();
         self.metrics.counters.loads.add(count as u64);
         // Spawn a task, so that a panic in the loader or the codec becomes an error.
         let task = tokio::spawn(Arc::clone(&self).call_loader(keys, permit).in_current_span());
@@ -388,7 +393,8 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
     async fn call_loader(self: Arc<Self>, keys: Vec<K>, permit: Arc<Permit>) -> Result<Vec<Loaded<V>>, E> {
         let began = Instant::now();
         let values = Arc::clone(&permit).scope((self.loader)(keys)).await?;
-        let (settings, load_ms) = (&self.settings, clamped_millis(began.elapsed()).try_into().unwrap_or(u32::MAX));
+        let settings = &self.settings;
+        let load_ms = clamped_millis(began.elapsed()).try_into().unwrap_or(u32::MAX);
         let loaded_at_ms = self.cache.store.now_ms();
         let seal = |value: V| {
             let ttl = settings.ttl_of.as_ref().map_or(settings.ttl, |ttl_of| ttl_of(&value).min(settings.ttl));
@@ -424,9 +430,11 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         result: Result<Loaded<V>, TableError<E>>,
         began_at: LogicalTime,
     ) {
-        let (store, name) = (&self.cache.store, &flight.name);
+        let store = &self.cache.store;
+        let name = &flight.name;
         flight.publish(result.as_ref().map(|(dated, _)| dated.clone()).map_err(Clone::clone), began_at);
-        let (mut is_spent, mut is_unstorable) = (false, result.is_ok());
+        let mut is_spent = false;
+        let mut is_unstorable = result.is_ok();
         let has_failed = result.is_err();
         if has_failed {
             self.failed_at.insert_if(name, Instant::now(), 1, |_| true);
@@ -466,13 +474,15 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         lease: &Lease,
         own: Option<Envelope>,
     ) -> Result<(), Failure> {
-        let (store, (token, stamps, others)) = (&self.cache.store, lease.as_ref().map_err(|failure| *failure)?);
+        let store = &self.cache.store;
+        let (token, stamps, others) = lease.as_ref().map_err(|failure| *failure)?;
         let envelopes = [&[Envelope { stamps: *stamps, ..own.ok_or(Failure::Refused)? }], &others[..]].concat();
         let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
         // Valkey and Redis have no leases, so they would accept an outdated value. As a partial substitute, skip the
         // write if this process has invalidated the key during the load.
         let is_outdated = || *token == Token::Unchecked && !flight.is_joinable();
-        let (sent_at, ttl_ms) = (LogicalTime::now(), end_ms.saturating_sub(store.now_ms()).max(1));
+        let sent_at = LogicalTime::now();
+        let ttl_ms = end_ms.saturating_sub(store.now_ms()).max(1);
         if !is_outdated() && store.fill(&flight.name, token, Envelope::encode_all(&envelopes), ttl_ms).await? {
             self.unstored.invalidate(&flight.name);
             // The token proves that the key was not invalidated during the load, but says nothing of its tags.

@@ -90,7 +90,8 @@ impl CacheState {
         until: Instant,
     ) {
         let is_any_late = || Arc::strong_count(&self.late) > 1;
-        let (was_any_late, mut left) = (is_any_late(), targets.clone());
+        let was_any_late = is_any_late();
+        let mut left = targets.clone();
         let result = tokio::select! {
             result = self.delete(&mut left) => Some(result),
             () = caller.closed() => None,

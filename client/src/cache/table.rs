@@ -211,7 +211,8 @@ where
         let mut name = NAME.take();
         name.clone_from(&self.core.prefix);
         key.write_to(&mut name);
-        let (entry, now) = (local.get(name.as_bytes()), Instant::now());
+        let entry = local.get(name.as_bytes());
+        let now = Instant::now();
         NAME.set(name);
         let entry = entry.filter(|entry| now < entry.until && entry.tracked.is_valid_at(now))?;
         self.core.metrics.counters.local_hits.increment();
@@ -339,8 +340,8 @@ where
         call: &CallContext,
         now_ms: u64,
     ) {
-        let (life, since_failure) =
-            (dated.life, self.core.failed_at.get(&wanted.name).map_or(Duration::MAX, |at| at.elapsed()));
+        let life = dated.life;
+        let since_failure = self.core.failed_at.get(&wanted.name).map_or(Duration::MAX, |at| at.elapsed());
         if now_ms >= life.kept_until_ms {
             return;
         }
@@ -401,7 +402,8 @@ where
         // reads key 2 from the table: it would wait for itself. Two batches could also wait for each other.
         let depth = call.outer.as_ref().map_or(0, |outer| outer.nesting_depth_in(Arc::as_ptr(&self.core).addr()));
         let may_wait = !(self.core.settings.loads_batches && (1..LOADER_NESTING_MAX).contains(&depth));
-        let (flights, mut jobs) = (&self.core.flights, Vec::new());
+        let flights = &self.core.flights;
+        let mut jobs = Vec::new();
         for wanted in misses.iter_mut().filter(|wanted| wanted.found.is_none() && wanted.flight.is_none()) {
             let (flight, is_new) = if may_wait {
                 flights.join_or_create(&wanted.name)

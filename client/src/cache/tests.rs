@@ -47,7 +47,8 @@ impl Origin {
 }
 
 fn cache_with_user_table(cache: CacheBuilder) -> (Cache, Arc<Origin>, VersionTable) {
-    let (cache, origin) = (cache.build_in_memory(), Arc::<Origin>::default());
+    let cache = cache.build_in_memory();
+    let origin = Arc::<Origin>::default();
     let users = origin.build_table(cache.table("user", TTL), LOAD_TIME);
     (cache, origin, users)
 }
@@ -109,8 +110,8 @@ async fn value_does_not_outlive_the_values_that_it_was_made_from() {
 #[tokio::test(start_paused = true)]
 async fn inner_load_does_not_wait_for_the_permit_of_the_outer_one() {
     let (cache, origin, users) = cache_with_user_table(Cache::builder().loads_max(1));
-    let (began, calls) =
-        (Instant::now(), [spawn_gets(&page_table_reading_users(&cache, &users), 0..3), spawn_gets(&users, 0..3)]);
+    let began = Instant::now();
+    let calls = [spawn_gets(&page_table_reading_users(&cache, &users), 0..3), spawn_gets(&users, 0..3)];
     for callers in calls {
         assert_eq!(callers.join_all().await, [Some(0); 3]);
     }
@@ -145,7 +146,8 @@ async fn expired_value_stands_in_for_an_error_for_a_while() {
     sleep(TTL + TTL / 2).await;
     users.invalidate(&8).await.unwrap();
     assert_eq!((users.get(&7).await.ok(), users.get(&8).await.ok()), (Some(0), None));
-    let (began, queries) = (Instant::now(), origin.queries());
+    let began = Instant::now();
+    let queries = origin.queries();
     assert_eq!(spawn_gets(&users, [7; 20]).join_all().await, [Some(0); 20]);
     assert_eq!((began.elapsed(), origin.queries()), (Duration::ZERO, queries));
     sleep(TTL / 2).await;
@@ -156,7 +158,8 @@ async fn expired_value_stands_in_for_an_error_for_a_while() {
 async fn values_that_were_loaded_together_expire_over_a_tenth_of_their_ttl() {
     let origin = Arc::<Origin>::default();
     let table = Cache::in_memory().table("user", Duration::MAX).ttl_of(|_| TTL).stale_while_revalidate(Duration::ZERO);
-    let (users, keys) = (origin.build_table(table, Duration::ZERO), Vec::from_iter(0..2000));
+    let users = origin.build_table(table, Duration::ZERO);
+    let keys = Vec::from_iter(0..2000);
     for (wait, queries) in [(0, 2000..2001), (89, 2000..2001), (6, 2700..3300), (5, 4000..4001)] {
         sleep(wait * TTL / 100).await;
         users.get_many(&keys).await.unwrap();
@@ -175,8 +178,8 @@ async fn loads_beyond_the_limit_and_the_queue_are_shed() {
 #[tokio::test(start_paused = true)]
 async fn loader_that_panics_or_hangs_gives_its_lease_back() {
     let (cache, origin, users) = cache_with_user_table(Cache::builder());
-    let (began, broken): (_, VersionTable) =
-        (Instant::now(), cache.table("user", TTL).loader(|_| async { panic!("a bug") }));
+    let began = Instant::now();
+    let broken: VersionTable = cache.table("user", TTL).loader(|_| async { panic!("a bug") });
     assert!(matches!(broken.get(&7).await, Err(TableError::Panicked)));
     let hanging = origin.build_table(cache.table("user", TTL).load_timeout(LOAD_TIME), TTL);
     assert!(matches!(hanging.get(&7).await, Err(TableError::TimedOut(LOAD_TIME))));
@@ -186,7 +189,8 @@ async fn loader_that_panics_or_hangs_gives_its_lease_back() {
 #[tokio::test(start_paused = true)]
 async fn caller_whose_process_has_taken_a_load_over_gets_the_first_value() {
     let (cache, origin, _) = cache_with_user_table(Cache::builder());
-    let (began, slow) = (Instant::now(), Duration::from_secs(8));
+    let began = Instant::now();
+    let slow = Duration::from_secs(8);
     for callers in [(); 2].map(|()| spawn_gets(&origin.build_table(cache.table("user", TTL), slow), [7])) {
         assert_eq!(callers.join_all().await, [Some(0)]);
     }
@@ -195,7 +199,8 @@ async fn caller_whose_process_has_taken_a_load_over_gets_the_first_value() {
 
 #[tokio::test(start_paused = true)]
 async fn batches_load_each_key_once() {
-    let (cache, batches) = (Cache::in_memory(), Arc::new(parking_lot::Mutex::new(Vec::new())));
+    let cache = Cache::in_memory();
+    let batches = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let [one, other] = [batches.clone(), batches.clone()].map(|batches| {
         cache.table("square", TTL).batch_loader(move |ids: Vec<u64>| {
             batches.lock().push(ids.clone());
@@ -229,7 +234,8 @@ async fn batch_loader_may_read_its_own_table() {
     let table = Arc::new(std::sync::OnceLock::<Table<u64, Option<()>>>::new());
     let inner = table.clone();
     let categories = Cache::in_memory().table("category", TTL).batch_loader(move |ids: Vec<u64>| {
-        let (parents, table) = (Vec::from_iter(ids.iter().filter_map(|id| id.checked_sub(1))), inner.get().cloned());
+        let parents = Vec::from_iter(ids.iter().filter_map(|id| id.checked_sub(1)));
+        let table = inner.get().cloned();
         async move { Ok(table.unwrap().get_many(&parents).await.map(|_| ids.into_iter().map(|id| (id, ())))?) }
     });
     for _ in ["loaded", "cached"] {
@@ -239,8 +245,8 @@ async fn batch_loader_may_read_its_own_table() {
 
 #[tokio::test(start_paused = true)]
 async fn large_call_starts_no_loads_after_its_deadline() {
-    let ((_cache, origin, users), keys) =
-        (cache_with_user_table(Cache::builder().loads_max(10)), Vec::from_iter(0..100));
+    let (_cache, origin, users) = cache_with_user_table(Cache::builder().loads_max(10));
+    let keys = Vec::from_iter(0..100);
     users.get_many(&keys).await.unwrap();
     sleep(TTL + TTL / 2).await;
     users.with_deadline(LOAD_TIME / 2).get_many(&keys).await.unwrap();
@@ -271,7 +277,8 @@ async fn shorter_ttl_of_the_reader_counts() {
 
 #[tokio::test(start_paused = true)]
 async fn tag_invalidates_its_values_on_every_path_and_outlives_them() {
-    let (cache, origin) = (Cache::in_memory(), Arc::new(Origin::default()));
+    let cache = Cache::in_memory();
+    let origin = Arc::new(Origin::default());
     let pages =
         origin.build_table(cache.table("page", TTL).tags(|id| [format!("post:{id}"), "theme".into()]), LOAD_TIME);
     for id in 0..30 {

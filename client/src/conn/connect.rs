@@ -71,7 +71,8 @@ async fn perform_handshake<S: Stream>(
             _ => id = id.or_else(|| cluster_id_in(&reply)),
         }
     }
-    let (id, mut pinned) = (id.unwrap_or_default(), link.cluster_id.lock());
+    let id = id.unwrap_or_default();
+    let mut pinned = link.cluster_id.lock();
     if !pinned.is_empty() && *pinned != id {
         return Err(LinkError::OtherCluster);
     }

@@ -462,7 +462,8 @@ mod tests {
             &conn.shared,
             EstablishedStream { stream: BufWriter::new(near), decoder, rest: Vec::new() },
         );
-        let (ping, mut received) = (Cmd::new("PING"), [0; 14]);
+        let ping = Cmd::new("PING");
+        let mut received = [0; 14];
         tokio::select! {
             _ = conn.request(Payload::One(&ping), Instant::now() + Duration::from_secs(5)) => {}
             _ = pump => {}

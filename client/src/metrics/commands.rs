@@ -58,7 +58,8 @@ impl NodeMetrics {
         for (place, requests) in self.commands.iter().enumerate() {
             let Some(requests) = requests.get() else { continue };
             let spec = u16::try_from(place).ok().filter(|_| place != UNKNOWN_COMMAND_INDEX).map(command::spec);
-            let (succeeded, failed) = (requests.succeeded.snapshot(), requests.failed.snapshot());
+            let succeeded = requests.succeeded.snapshot();
+            let failed = requests.failed.snapshot();
             let name = family_of(spec);
             let known = families.iter().position(|family| family.family == name).unwrap_or_else(|| {
                 families.push(FamilySnapshot { family: name, errors: 0, latency: HistogramSnapshot::default() });

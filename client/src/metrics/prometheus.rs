@@ -114,7 +114,8 @@ impl PrometheusCollector {
         encoder: &mut DescriptorEncoder<'_>,
         clients: &[(&String, ClientSnapshot)],
     ) -> fmt::Result {
-        let (name, about) = ("db_client_operation_duration_seconds", "Duration of database client operations");
+        let name = "db_client_operation_duration_seconds";
+        let about = "Duration of database client operations";
         let mut duration = encoder.encode_descriptor(name, about, None, MetricType::Histogram)?;
         for (name, client) in clients {
             for node in &client.nodes {
@@ -201,7 +202,8 @@ mod tests {
 
     #[test]
     fn what_was_counted_is_exported() {
-        let (cache, node) = (Arc::new(TableMetrics::default()), NodeMetrics::default());
+        let cache = Arc::new(TableMetrics::default());
+        let node = NodeMetrics::default();
         cache.counters.hits.add(3);
         cache.load_time.record(Duration::from_millis(40));
         node.record(None, Duration::from_micros(80), false);

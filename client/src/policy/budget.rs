@@ -105,7 +105,8 @@ mod tests {
             share in 0.0..1.0f64, burst in 0u32..50, is_regular in prop::collection::vec(any::<bool>(), 0..2000)
         ) {
             let budget = ExtraRequestBudget::new(BudgetConfig { share, burst });
-            let (mut regular, mut extra) = (0u32, 0u32);
+            let mut regular = 0u32;
+            let mut extra = 0u32;
             for is_regular in is_regular {
                 if is_regular {
                     budget.deposit();

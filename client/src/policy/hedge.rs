@@ -205,7 +205,8 @@ mod tests {
 
     #[test]
     fn the_delay_is_the_nodes_own_quantile_within_bounds() {
-        let (hedger, load) = (hedger(1), Arc::new(NodeLoad::new(0.95)));
+        let hedger = hedger(1);
+        let load = Arc::new(NodeLoad::new(0.95));
         assert_eq!(hedger.delay(&load), None);
         (0..64).for_each(|_| load.record(Duration::from_micros(90), Instant::now()));
         assert_eq!(hedger.delay(&load), Some(MS));

@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn a_node_that_was_slow_looks_better_with_time() {
-        let (load, now) = (NodeLoad::new(0.95), Instant::now());
+        let load = NodeLoad::new(0.95);
+        let now = Instant::now();
         load.record(Duration::from_millis(100), now);
         let later = load.latency_at(now + 4 * LATENCY_HALF_LIFE).unwrap_or_default();
         assert!(later < Duration::from_millis(7), "{later:?}");

@@ -79,7 +79,8 @@ fn bucket_of(us: u64) -> usize {
 
 /// Returns the greatest latency in a bucket. Rounding the quantile up avoids sending reads to a second node too early.
 fn upper_end_us(bucket: usize) -> u64 {
-    let (power, within) = (bucket / SUB_BUCKETS, (bucket % SUB_BUCKETS) as u64);
+    let power = bucket / SUB_BUCKETS;
+    let within = (bucket % SUB_BUCKETS) as u64;
     if power == 0 {
         return within;
     }

@@ -88,7 +88,8 @@ impl Client {
         }
         let started = Instant::now();
         self.inner.wait_until_ready(started + self.deadline).await?;
-        let (inner, mailbox) = (Arc::downgrade(&self.inner), Arc::<Mailbox>::default());
+        let inner = Arc::downgrade(&self.inner);
+        let mailbox = Arc::<Mailbox>::default();
         let session =
             Session { inner, commands, slot, channels: channels.into_iter().collect(), mailbox: mailbox.clone() };
         let timed_out = |_| ClientError::Timeout { node: "any node".into(), sent: false, after: self.deadline };

@@ -285,7 +285,9 @@ fn push_number(out: &mut Vec<u8>, number: usize) {
         0..=9 => out.push(b'0' + number as u8),
         10..=99 => out.extend_from_slice(&[b'0' + (number / 10) as u8, b'0' + (number % 10) as u8]),
         _ => {
-            let (mut digits, mut at, mut rest) = ([0u8; 20], 20, number);
+            let mut digits = [0u8; 20];
+            let mut at = 20;
+            let mut rest = number;
             while rest > 0 && at > 0 {
                 at -= 1;
                 digits[at] = b'0' + (rest % 10) as u8;

@@ -55,7 +55,8 @@ impl Cmd {
         let args: Vec<&[u8]> = self.iter().collect();
         // Use the subcommand's spec if there is one. Its key indexes refer to the full argument list.
         let spec = args.get(1).and_then(|name| spec.subcommand(name)).map_or(spec, |(_, sub)| sub);
-        let (mut slot, mut differ) = (None, false);
+        let mut slot = None;
+        let mut differ = false;
         let arg = |index: usize| args.get(index).copied().unwrap_or_default();
         for_each_key(spec, args.len(), arg, |key| {
             let found = db.slot_of(arg(key.index));

@@ -235,7 +235,8 @@ impl Topology {
         let replicas = self.replicas(slot).filter(move |place| Some(*place) != owner);
         let owner = owner.map(|place| (place, true));
         owner.into_iter().chain(replicas.map(|place| (place, false))).filter_map(|(place, is_owner)| {
-            let (link, traits) = (self.nodes.get(usize::from(place))?, self.traits.get(usize::from(place))?);
+            let link = self.nodes.get(usize::from(place))?;
+            let traits = self.traits.get(usize::from(place))?;
             Some(ReadNode { link, traits, is_owner })
         })
     }

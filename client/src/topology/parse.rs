@@ -69,7 +69,8 @@ fn parse_slot_range(entry: &Value, asked: &HostPort) -> Option<SlotRange> {
     let [Value::Integer(first), Value::Integer(last), owner, replicas @ ..] = fields.as_slice() else {
         return None;
     };
-    let (first, last) = (u16::try_from(*first).ok()?, u16::try_from(*last).ok()?);
+    let first = u16::try_from(*first).ok()?;
+    let last = u16::try_from(*last).ok()?;
     if first > last || last >= SLOTS {
         return None;
     }

@@ -27,7 +27,8 @@ async fn many_tasks_get_their_own_replies() {
         let client = client.clone();
         tasks.spawn(async move {
             for step in 0..200 {
-                let (key, value) = (format!("{task}:{step}"), format!("{}", task * 1000 + step));
+                let key = format!("{task}:{step}");
+                let value = format!("{}", task * 1000 + step);
                 client.cmd(Cmd::new("SET").arg(&key).arg(&value)).await.expect("SET");
                 assert_eq!(client.query::<String>(Cmd::new("GET").arg(&key)).await.expect("GET"), value);
             }

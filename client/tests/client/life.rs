@@ -129,7 +129,8 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
     let node = TestNode::start();
     let [first, second, _] = runtimes();
     let client = first.block_on(node.client());
-    let (calling, other) = (client.clone(), client.clone());
+    let calling = client.clone();
+    let other = client.clone();
     let has_ended = Arc::new(AtomicBool::new(false));
     let seen = has_ended.clone();
     let running = second.spawn(async move {
@@ -183,7 +184,8 @@ async fn a_huge_value_does_not_make_other_calls_fail() {
     let node = TestNode::start();
     let client = node.client_builder().deadline(TEST_TIMEOUT).build().await.expect("a node");
     let huge = vec![b'x'; 100 << 20];
-    let (writer, other) = (client.clone(), client.clone());
+    let writer = client.clone();
+    let other = client.clone();
     let writing = tokio::spawn(async move { writer.set("huge", huge).await });
     let mut calls = 0;
     while !writing.is_finished() {

@@ -169,7 +169,8 @@ async fn many_tasks_survive_a_node_that_closes_every_tenth_time() {
 
 #[tokio::test]
 async fn blocked_call_ends_when_its_node_is_silent() {
-    let (node, brief) = (MockNode::start(|_| MockAction::Ignore).await, Duration::from_millis(200));
+    let node = MockNode::start(|_| MockAction::Ignore).await;
+    let brief = Duration::from_millis(200);
     let client = node.client_builder().keepalive(brief).silence_max(brief).build().await.expect("a node");
     let error = client.blpop::<String>("jobs", Duration::from_secs(20)).await.expect_err("no reply");
     assert!(matches!(error, ClientError::MaybeExecuted { reason: LinkError::Silent(_), .. }), "{error}");

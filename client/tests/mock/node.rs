@@ -59,7 +59,8 @@ impl MockNode {
         let addr = listener.local_addr().expect("it listens");
         let asked = Arc::new(AtomicUsize::new(0));
         let greetings = Arc::<Mutex<Vec<String>>>::default();
-        let (script, count): (CommandHandler, _) = (Arc::new(script), asked.clone());
+        let script: CommandHandler = Arc::new(script);
+        let count = asked.clone();
         let heard = greetings.clone();
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();

@@ -28,8 +28,10 @@ async fn start_owner_and_replica(
     owner: impl Fn() -> MockAction + Send + Sync + 'static,
     replica: impl Fn() -> MockAction + Send + Sync + 'static,
 ) -> [MockNode; 2] {
-    let (a, b) = (listen().await, listen().await);
-    let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
+    let a = listen().await;
+    let b = listen().await;
+    let a_addr = a.local_addr().expect("a");
+    let b_addr = b.local_addr().expect("b");
     let slots = move || MockAction::reply(owner_and_replica_slots_reply(a_addr, b_addr));
     let owner = MockNode::serve(a, move |words| if is_command(words, "CLUSTER") { slots() } else { owner() });
     let replica = MockNode::serve(b, move |words| if is_command(words, "CLUSTER") { slots() } else { replica() });
@@ -133,7 +135,8 @@ async fn a_replica_that_is_gone_costs_nobody_an_error() {
 async fn read_follows_redirect_from_former_replica_to_owner() {
     let owner_listens = listen().await;
     let replica_listens = listen().await;
-    let (a, b) = (owner_listens.local_addr().expect("a"), replica_listens.local_addr().expect("b"));
+    let a = owner_listens.local_addr().expect("a");
+    let b = replica_listens.local_addr().expect("b");
     let slots = move || MockAction::reply(owner_and_replica_slots_reply(a, b));
     let owner =
         MockNode::serve(
@@ -151,7 +154,8 @@ async fn read_follows_redirect_from_former_replica_to_owner() {
 
 #[tokio::test]
 async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
-    let (delay, patience) = (Duration::from_millis(200), Duration::from_secs(10));
+    let delay = Duration::from_millis(200);
+    let patience = Duration::from_secs(10);
     // The node is fast at first, so that the client can recognize a slow read.
     let is_slow = Arc::new(AtomicBool::new(false));
     let seen = is_slow.clone();

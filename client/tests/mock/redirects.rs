@@ -8,7 +8,8 @@ use crate::mock::node::{MockAction, MockNode, is_command, listen, single_owner_s
 
 #[tokio::test]
 async fn a_redirection_is_followed_and_remembered() {
-    let (old, new) = (listen().await, listen().await);
+    let old = listen().await;
+    let new = listen().await;
     let new_addr = new.local_addr().expect("it listens");
     let old_addr = old.local_addr().expect("it listens");
     // The client knows both nodes, because each is listed with a part of the slots.
@@ -35,8 +36,10 @@ async fn a_redirection_is_followed_and_remembered() {
 
 #[tokio::test]
 async fn nodes_that_point_at_each_other_are_given_up_on() {
-    let (a, b) = (listen().await, listen().await);
-    let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
+    let a = listen().await;
+    let b = listen().await;
+    let a_addr = a.local_addr().expect("a");
+    let b_addr = b.local_addr().expect("b");
     let script = move |other| {
         move |words: &[String]| {
             if is_command(words, "CLUSTER") {
@@ -60,8 +63,10 @@ async fn a_storm_of_redirections_asks_for_the_topology_once_in_a_while() {
         Arc,
         atomic::{AtomicUsize, Ordering},
     };
-    let (a, b) = (listen().await, listen().await);
-    let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
+    let a = listen().await;
+    let b = listen().await;
+    let a_addr = a.local_addr().expect("a");
+    let b_addr = b.local_addr().expect("b");
     let refreshes = Arc::new(AtomicUsize::new(0));
     let counter = refreshes.clone();
     let a = MockNode::serve(a, move |words| {
@@ -117,8 +122,10 @@ async fn try_again_is_tried_again_until_the_deadline() {
 
 #[tokio::test]
 async fn a_pipeline_follows_redirections_of_single_commands() {
-    let (a, b) = (listen().await, listen().await);
-    let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
+    let a = listen().await;
+    let b = listen().await;
+    let a_addr = a.local_addr().expect("a");
+    let b_addr = b.local_addr().expect("b");
     let a = MockNode::serve(a, move |words| match () {
         () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(a_addr)),
         () if words.get(1).is_some_and(|key| key == "foo") => MockAction::reply(format!("-MOVED 12182 {b_addr}\r\n")),
@@ -132,8 +139,10 @@ async fn a_pipeline_follows_redirections_of_single_commands() {
 
 #[tokio::test]
 async fn pipelines_transactions_and_blocking_commands_follow_ask() {
-    let (old, new) = (listen().await, listen().await);
-    let (old_addr, new_addr) = (old.local_addr().expect("old"), new.local_addr().expect("new"));
+    let old = listen().await;
+    let new = listen().await;
+    let old_addr = old.local_addr().expect("old");
+    let new_addr = new.local_addr().expect("new");
     let old = MockNode::serve(old, move |words| match words[0].as_str() {
         "CLUSTER" => MockAction::reply(single_owner_slots_reply(old_addr)),
         "MULTI" => MockAction::reply("+OK\r\n"),
@@ -167,9 +176,12 @@ async fn pipelines_transactions_and_blocking_commands_follow_ask() {
 
 #[tokio::test]
 async fn where_owners_point_at_each_other_an_entry_finds_the_way() {
-    let (main, a, b) = (listen().await, listen().await, listen().await);
+    let main = listen().await;
+    let a = listen().await;
+    let b = listen().await;
     let main_addr = main.local_addr().expect("main");
-    let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
+    let a_addr = a.local_addr().expect("a");
+    let b_addr = b.local_addr().expect("b");
     let slots = move || {
         let port = main_addr.port().to_string();
         let metadata = format!("%1\r\n$9\r\nmain-port\r\n${}\r\n{port}\r\n", port.len());
@@ -185,7 +197,8 @@ async fn where_owners_point_at_each_other_an_entry_finds_the_way() {
     let answer =
         move |words: &[String]| if is_command(words, "CLUSTER") { slots() } else { MockAction::reply("$1\r\nv\r\n") };
     let main = MockNode::serve(main, answer);
-    let (a, b) = (MockNode::serve(a, script(b_addr)), MockNode::serve(b, script(a_addr)));
+    let a = MockNode::serve(a, script(b_addr));
+    let b = MockNode::serve(b, script(a_addr));
     let client = main.client_builder().build().await.expect("a topology");
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
     assert_eq!((a.command_count() + b.command_count(), main.command_count()), (3, 1));
@@ -197,10 +210,13 @@ async fn a_pushed_change_of_the_topology_is_learnt_without_a_redirection() {
         Arc,
         atomic::{AtomicBool, Ordering},
     };
-    let (a, b) = (listen().await, listen().await);
-    let (a_addr, b_addr) = (a.local_addr().expect("a"), b.local_addr().expect("b"));
+    let a = listen().await;
+    let b = listen().await;
+    let a_addr = a.local_addr().expect("a");
+    let b_addr = b.local_addr().expect("b");
     let has_moved = Arc::new(AtomicBool::new(false));
-    let (seen, moves) = (has_moved.clone(), has_moved.clone());
+    let seen = has_moved.clone();
+    let moves = has_moved.clone();
     let a = MockNode::serve(a, move |words| match () {
         () if is_command(words, "CLUSTER") => {
             MockAction::reply(single_owner_slots_reply(if seen.load(Ordering::SeqCst) { b_addr } else { a_addr }))

@@ -148,8 +148,10 @@ async fn spans_have_the_attributes_of_opentelemetry() {
 
 #[tokio::test]
 async fn a_redirection_is_an_attempt_more_at_another_node() {
-    let (old, new) = (listen().await, listen().await);
-    let (old_addr, new_addr) = (old.local_addr().expect("it listens"), new.local_addr().expect("it listens"));
+    let old = listen().await;
+    let new = listen().await;
+    let old_addr = old.local_addr().expect("it listens");
+    let new_addr = new.local_addr().expect("it listens");
     let old = MockNode::serve(old, move |words| match () {
         () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(old_addr)),
         () => MockAction::reply(format!("-MOVED 12182 {new_addr}\r\n")),
@@ -230,11 +232,13 @@ async fn loader_runs_in_the_span_of_its_request_and_a_hidden_failure_is_logged_o
             self.0.lock().push(context.lookup_current().map_or("none", |span| span.name()));
         }
     }
-    let (spans, ttl) = (Arc::default(), Duration::from_secs(100));
+    let spans = Arc::default();
+    let ttl = Duration::from_secs(100);
     let _guard = tracing::subscriber::set_default(
         Registry::default().with(LevelFilter::INFO).with(Warnings(Arc::clone(&spans))),
     );
-    let (cache, value) = (rondache_client::cache::Cache::in_memory(), Mutex::new(Some(1)));
+    let cache = rondache_client::cache::Cache::in_memory();
+    let value = Mutex::new(Some(1));
     let rows = cache.table("row", ttl).loader(move |_: u8| std::future::ready(value.lock().take().ok_or("down")));
     for _ in 0..6 {
         assert_eq!(

@@ -45,8 +45,8 @@ async fn write_that_times_out_in_the_queue_may_have_executed() {
 
 #[tokio::test]
 async fn client_stays_with_its_cluster_while_a_member_replies() {
-    let ((own, own_admin, proxy), (other, other_admin, _)) =
-        (start_node_with_proxy().await, start_node_with_proxy().await);
+    let (own, own_admin, proxy) = start_node_with_proxy().await;
+    let (other, other_admin, _) = start_node_with_proxy().await;
     run_command(&own_admin, "SET cluster own").await;
     run_command(&other_admin, "SET cluster other").await;
     let client = proxy.builder().seed(own.address()).build().await.unwrap();

@@ -23,7 +23,8 @@ async fn lease_ends_with_the_connection_of_its_holder() {
 
 #[tokio::test]
 async fn processes_do_not_fail_in_turn() {
-    let (node, mut calls) = (TestNode::start(), JoinSet::new());
+    let node = TestNode::start();
+    let mut calls = JoinSet::new();
     let origin = Arc::new((AtomicU64::new(0), Barrier::new(11)));
     for _ in 0..12 {
         let table = cache_with_own_client(node.client_builder()).await.table("row", TTL);
@@ -42,7 +43,8 @@ async fn processes_do_not_fail_in_turn() {
 #[tokio::test]
 async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
     for changing in ["row:7", "tag:all"] {
-        let (node, mut calls) = (TestNode::start(), JoinSet::new());
+        let node = TestNode::start();
+        let mut calls = JoinSet::new();
         let origin = Arc::new((node.client().await, watch::Sender::new(0)));
         for _ in 0..12 {
             let table = cache_with_own_client(node.client_builder()).await.table("row", TTL).tags(|_| ["all"]);
@@ -68,14 +70,16 @@ async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
 async fn limit_on_loads_delays_stamps_but_loses_none() {
     let (node, admin, _) = start_node_with_proxy().await;
     run_command(&admin, "SHIELD SET tag: LOADS 2").await;
-    let (cache, keys) = (cache_with_own_client(node.client_builder()).await, Vec::from_iter(0..30));
+    let cache = cache_with_own_client(node.client_builder()).await;
+    let keys = Vec::from_iter(0..30);
     let pages = with_counting_loader(cache.table("page", TTL).tags(|id| [format!("post:{id}"), "theme".into()]));
     assert_eq!(pages.get_many(&keys).await.unwrap(), pages.get_many(&keys).await.unwrap());
 }
 
 #[tokio::test]
 async fn stall_of_the_service_causes_no_loads() {
-    let (node, keys) = (TestNode::start(), Vec::from_iter(0..200));
+    let node = TestNode::start();
+    let keys = Vec::from_iter(0..200);
     let cache =
         Cache::builder().read_timeout(Duration::from_secs(2)).build(node.client().await.with_deadline(Duration::MAX));
     let rows = with_counting_loader(cache.table("row", TTL));
@@ -99,7 +103,8 @@ async fn pending_invalidations_are_retried_at_a_limited_rate() {
     for key in 0..3000 {
         rows.invalidate(&key).await.unwrap_err();
     }
-    let (began, before) = (Instant::now(), attempts().await);
+    let began = Instant::now();
+    let before = attempts().await;
     wait_until("retries go on", async || attempts().await > before + 1000.0).await;
     assert!(began.elapsed() > Duration::from_millis(900));
     run_command(&admin, "CONFIG SET write-acks 0").await;
@@ -152,7 +157,8 @@ async fn tagged_value_from_a_lagging_origin_is_loaded_again() {
     let pages = with_counting_loader(cache.table("page", TTL).tags(|_| ["theme"]));
     cache.invalidate_tags(["theme"]).await.unwrap();
     // The second load would extend the stamp, if the node allowed that.
-    let (_, last) = (pages.get(&7).await.unwrap(), pages.get(&8).await.unwrap());
+    pages.get(&7).await.unwrap();
+    let last = pages.get(&8).await.unwrap();
     wait_until("the page is loaded again", async || pages.get(&8).await.unwrap() > last).await;
 }
 

@@ -28,7 +28,8 @@ const TTL: Duration = Duration::from_secs(600);
 /// Starts a node behind a proxy, and creates the ACL user for [`Proxy::builder`]. Also returns an admin client.
 async fn start_node_with_proxy() -> (TestNode, Client, Proxy) {
     let node = TestNode::start();
-    let (admin, proxy) = (node.client().await, Proxy::start(node.address()).await);
+    let admin = node.client().await;
+    let proxy = Proxy::start(node.address()).await;
     run_command(&admin, "ACL SETUSER app on >secret ~* +@read +@write +client|tracking").await;
     (node, admin, proxy)
 }
@@ -54,7 +55,8 @@ pub(crate) fn with_counting_loader(table: TableBuilder<u64, u64>) -> Table<u64, 
 }
 
 pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let (began, mut looks) = (Instant::now(), tokio::time::interval(Duration::from_millis(2)));
+    let began = Instant::now();
+    let mut looks = tokio::time::interval(Duration::from_millis(2));
     while !holds().await {
         assert!(began.elapsed() < TEST_TIMEOUT, "waited in vain until {what}");
         looks.tick().await;
@@ -104,10 +106,8 @@ async fn versions_of_a_service_share_a_key_and_its_invalidations() {
 async fn origin_gets_one_load_a_second_for_a_key_that_cannot_be_stored() {
     for fault in ["ACL SETUSER app -fill", "ACL SETUSER app -fetch", "ACL DELUSER app", "a dead node"] {
         let (node, admin, proxy) = start_node_with_proxy().await;
-        let (users, keys) = (
-            with_counting_loader(cache_with_own_client(proxy.builder()).await.table("user", TTL)),
-            Vec::from_iter(0..50),
-        );
+        let users = with_counting_loader(cache_with_own_client(proxy.builder()).await.table("user", TTL));
+        let keys = Vec::from_iter(0..50);
         if fault.starts_with("ACL") {
             run_command(&admin, fault).await
         } else {
@@ -132,7 +132,8 @@ async fn silent_node_costs_one_deadline_and_is_used_again_when_it_replies() {
         with_counting_loader(Cache::builder().read_timeout(Duration::from_secs(2)).build(client).table("user", TTL));
     assert_eq!(users.get(&7).await.unwrap(), 1);
     proxy.set_traffic_rule(|_| ProxyAction::Delay(Duration::from_secs(4)));
-    let (hurried, began) = (users.with_deadline(Duration::from_millis(200)), Instant::now());
+    let hurried = users.with_deadline(Duration::from_millis(200));
+    let began = Instant::now();
     assert!(hurried.get(&7).await.is_err() && hurried.invalidate(&8).await.is_err());
     assert!(began.elapsed() < Duration::from_secs(2));
     wait_until("the breaker is open", async || hurried.get(&7).await.is_ok_and(|value| value > 1)).await;
@@ -156,10 +157,8 @@ async fn failed_invalidation_is_repeated() {
 #[tokio::test]
 async fn invalidation_is_repeated_after_an_earlier_one_that_was_late() {
     let (node, _, proxy) = start_node_with_proxy().await;
-    let (reader, writer) = (
-        with_counting_loader(cache_with_own_client(node.client_builder()).await.table("page", TTL)),
-        cache_with_own_client(proxy.builder()).await,
-    );
+    let reader = with_counting_loader(cache_with_own_client(node.client_builder()).await.table("page", TTL));
+    let writer = cache_with_own_client(proxy.builder()).await;
     let [names, pages] = ["name", "page"]
         .map(|name| with_counting_loader(writer.table(name, TTL)).with_deadline(Duration::from_millis(50)));
     proxy.set_traffic_rule(|bytes| if bytes.contains("name:7") { ProxyAction::Cut } else { ProxyAction::Pass });
@@ -200,9 +199,11 @@ async fn local_memory_follows_the_node() {
     proxy.set_traffic_rule(|_| ProxyAction::Pass);
     wait_for_local_hit(&users, 6).await;
     proxy.set_traffic_rule(|_| ProxyAction::Delay(2 * TEST_TIMEOUT));
-    let (hurried, silent_since) = (users.with_deadline(Duration::ZERO), Instant::now());
+    let hurried = users.with_deadline(Duration::ZERO);
+    let silent_since = Instant::now();
     wait_until("the silence is noticed", async || {
-        let (silence, is_local) = (silent_since.elapsed(), hurried.get(&7).await.is_ok());
+        let silence = silent_since.elapsed();
+        let is_local = hurried.get(&7).await.is_ok();
         assert!(!is_local || silence <= Duration::from_secs(1));
         !is_local
     })

@@ -40,7 +40,9 @@ impl Proxy {
             target: Arc::new(target.into()),
             judge: Arc::new(Mutex::new(Box::new(|_| ProxyAction::Pass))),
         };
-        let (target, judge, mut connections) = (proxy.target.clone(), proxy.judge.clone(), JoinSet::new());
+        let target = proxy.target.clone();
+        let judge = proxy.judge.clone();
+        let mut connections = JoinSet::new();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 connections.spawn(relay(client, target.lock().clone(), judge.clone()));
@@ -60,7 +62,9 @@ impl Proxy {
 }
 
 async fn relay(mut client: TcpStream, target: String, judge: TrafficRule) -> std::io::Result<()> {
-    let (mut node, mut request, mut reply) = (TcpStream::connect(target).await?, [0; 4096], [0; 4096]);
+    let mut node = TcpStream::connect(target).await?;
+    let mut request = [0; 4096];
+    let mut reply = [0; 4096];
     client.set_nodelay(true).and(node.set_nodelay(true))?;
     loop {
         let (bytes, from, to) = tokio::select! {

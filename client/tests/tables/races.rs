@@ -89,13 +89,13 @@ struct Process {
 
 impl Process {
     fn new(number: u16, cache: &Cache, world: Arc<SharedTestState>) -> Self {
-        let (origin, version, has_local_rows) = (world.clone(), number % TABLE_VERSIONS, number >= PROCESSES / 2);
+        let origin = world.clone();
+        let version = number % TABLE_VERSIONS;
+        let has_local_rows = number >= PROCESSES / 2;
         let rows = cache.table("row", TTL).version(version).local(if has_local_rows { 100 } else { 0 });
         let rows: Table<_, _> = rows.batch_loader(move |keys: Vec<usize>| {
-            let (found, delay) = (
-                Vec::from_iter(keys.iter().map(|key| (*key, origin.rows[*key].load(SeqCst)))),
-                origin.random_delay(80),
-            );
+            let found = Vec::from_iter(keys.iter().map(|key| (*key, origin.rows[*key].load(SeqCst))));
+            let delay = origin.random_delay(80);
             async move {
                 sleep(delay).await;
                 Ok(found)
@@ -134,8 +134,8 @@ impl Process {
         let world = &self.world;
         let (table, is_local) =
             [(&self.rows, self.has_local_rows), (&self.pages, false), (&self.joins, false)][world.random_below(3)];
-        let (keys, began) =
-            (Vec::from_iter((0..=world.random_below(2)).map(|_| world.random_below(KEYS))), Instant::now());
+        let keys = Vec::from_iter((0..=world.random_below(2)).map(|_| world.random_below(KEYS)));
+        let began = Instant::now();
         let versions = match world.random_below(4) {
             0 => timeout(world.random_delay(40), table.get_many(&keys)).await.unwrap_or(Ok(Vec::new())),
             1 => match table.with_deadline(world.random_delay(40)).get_many(&keys).await {
@@ -181,7 +181,8 @@ fn joins_of(cache: &Cache) -> TableBuilder<usize, Option<u64>> {
 async fn run_troubled_processes(client: ClientBuilder, world: Arc<SharedTestState>, until: Instant) {
     while Instant::now() < until {
         let client = client.clone().build().await.expect("the node replies");
-        let (cache, key) = (Cache::new(client.clone()), world.random_below(KEYS));
+        let cache = Cache::new(client.clone());
+        let key = world.random_below(KEYS);
         let joins: Table<_, _> = joins_of(&cache).batch_loader_with(world.clone(), move |world, _| async move {
             let version = world.rows[key].load(SeqCst);
             sleep(world.random_delay(400)).await;
@@ -258,7 +259,8 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         let impatient_cache = Cache::builder().read_timeout(IMPATIENT_TIMEOUT).build(client);
         let impatient = Process::new(IMPATIENT, &impatient_cache, world.clone());
 
-        let (judge, until) = (world.clone(), Instant::now() + DURATION);
+        let judge = world.clone();
+        let until = Instant::now() + DURATION;
         proxy.set_traffic_rule(move |bytes| judge.random_proxy_action(bytes));
         let tasks = processes
             .iter()
@@ -276,10 +278,11 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         let cold = with_counting_loader(cold_table_of(&cache_with_own_client(node.client_builder()).await));
         cold.with_deadline(WAIT_MAX).get_many(&cold_keys).await.expect("no lease outlasts the faults");
 
-        let (changes, cuts) = (world.rows.iter().map(|row| row.load(SeqCst)).sum::<u64>(), world.cuts.load(SeqCst));
+        let changes = world.rows.iter().map(|row| row.load(SeqCst)).sum::<u64>();
+        let cuts = world.cuts.load(SeqCst);
         let counts = || processes.iter().map(|process| process.rows.metrics().counts);
-        let (loads, reads) =
-            (counts().map(|c| c.loads).sum::<u64>(), counts().map(|c| c.local_hits + c.hits + c.misses).sum::<u64>());
+        let loads = counts().map(|c| c.loads).sum::<u64>();
+        let reads = counts().map(|c| c.local_hits + c.hits + c.misses).sum::<u64>();
         eprintln!("{reads} reads, {changes} changes, {cuts} lost connections, {loads} loads");
         // Each table version may load a key once per change, and once per lost connection, which may repeat a deletion.
         // It may also load each key twice more: at the first read, and if the shield suspects a stale value.

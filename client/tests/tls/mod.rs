@@ -34,7 +34,8 @@ impl TlsNode {
 
     /// Starts a node with a certificate for these names.
     fn start_with(names: &[&str], change: impl FnOnce(&mut Settings)) -> Self {
-        let (authority, files) = (Authority::new(), tempfile::tempdir().expect("a directory"));
+        let authority = Authority::new();
+        let files = tempfile::tempdir().expect("a directory");
         let tls = TlsSettings { listen: vec![ANY_PORT], ..authority.issue_node_certificate(names, files.path()) };
         let mut settings = Settings { listen: vec![ANY_PORT], tls, threads: 1, ..Settings::default() };
         change(&mut settings);

@@ -137,7 +137,9 @@ pub(crate) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(crate) fn start(site: &'a TestEnvironment, mode: ConsistencyMode, first_machine: usize) -> io::Result<Self> {
-        let (program, clocks, began) = (site.program.as_path(), TempDir::new()?, Instant::now());
+        let program = site.program.as_path();
+        let clocks = TempDir::new()?;
+        let began = Instant::now();
         let mut cluster =
             Self { site, mode, first_machine, program, nodes: Vec::new(), clocks, began, old_logs: BTreeMap::new() };
         for _ in 1..MACHINES {
@@ -296,7 +298,8 @@ impl<'a> Cluster<'a> {
 
     fn restart(&mut self, at: usize) {
         let machine = self.machine_of(&self.nodes[at]);
-        let (command, arguments) = (self.node_command(machine), self.arguments(machine));
+        let command = self.node_command(machine);
+        let arguments = self.arguments(machine);
         self.nodes[at].start_again_with(command, &arguments);
     }
 

@@ -69,7 +69,8 @@ struct Options {
 }
 
 fn main() -> io::Result<ExitCode> {
-    let (options, began) = (Options::parse(), Instant::now());
+    let options = Options::parse();
+    let began = Instant::now();
     let page = canonical_path(options.docs.join("consistency.md"))?;
     let program = canonical_path(options.program.unwrap_or_else(binary))?;
     let upgrade_to = canonical_path(options.upgrade_to.unwrap_or_else(|| program.clone()))?;
@@ -87,7 +88,8 @@ fn main() -> io::Result<ExitCode> {
         ConsistencyMode::ALL.len()
     );
 
-    let (mut modes, evidence) = (Vec::new(), &options.evidence);
+    let mut modes = Vec::new();
+    let evidence = &options.evidence;
     for first in (0..ConsistencyMode::ALL.len()).step_by(CONCURRENT_CLUSTERS) {
         thread::scope(|scope| {
             let numbers = (first..ConsistencyMode::ALL.len()).take(CONCURRENT_CLUSTERS);
@@ -124,7 +126,8 @@ fn canonical_path(path: PathBuf) -> io::Result<PathBuf> {
 
 /// Runs a cluster with the settings `ConsistencyMode::ALL[number]` through all faults.
 fn run_mode(site: &TestEnvironment, number: usize, seed: u64, evidence: &Path) -> io::Result<Vec<RoundResult>> {
-    let (mode, mut rng) = (ConsistencyMode::ALL[number], Rng::with_seed(seed));
+    let mode = ConsistencyMode::ALL[number];
+    let mut rng = Rng::with_seed(seed);
     let folder = evidence.join(mode.title().replace(", ", "-").replace(' ', "-"));
     fs::create_dir_all(&folder)?;
     let mut cluster = Cluster::start(site, mode, number * MACHINES)?;

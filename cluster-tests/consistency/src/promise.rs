@@ -135,7 +135,8 @@ fn history_without_allowed_anomalies(
         // When the node continues, the cluster deletes the string keys that these writes had overwritten, so that their
         // old values do not stay.
         if event.fault == Fault::Freeze && matches!(record.workload, Workload::Register | Workload::Lock) {
-            let (machine, sent) = (event.victim, event.repair);
+            let machine = event.victim;
+            let sent = event.repair;
             history.push(Request { machine, command: Command::Del, outcome: Outcome::Unknown, sent, ended: sent });
         }
     }

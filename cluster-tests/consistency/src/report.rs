@@ -125,7 +125,8 @@ pub(crate) fn plot(modes: &[Vec<RoundResult>]) -> String {
         );
     }
     for seconds in (0..=end.as_secs()).step_by(20) {
-        let (x, y) = (x(Duration::from_secs(seconds)), height - 20);
+        let x = x(Duration::from_secs(seconds));
+        let y = height - 20;
         svg += &format!("<text x=\"{x}\" y=\"{y}\" text-anchor=\"middle\">{seconds} s</text>\n");
     }
     svg + "</svg>\n"
@@ -141,7 +142,8 @@ fn panel_svg(rounds: &[RoundResult], x: impl Fn(Duration) -> u32) -> String {
         rounds[0].mode.title()
     );
     for RoundResult { event, .. } in rounds {
-        let (left, name) = (x(event.onset.start), event.fault.name());
+        let left = x(event.onset.start);
+        let name = event.fault.name();
         let width = (x(event.calm) - left).max(1);
         svg += &format!(r##"<rect x="{left}" width="{width}" height="{PLOT_HEIGHT_PX}" fill="#e9e4f5"/>"##);
         svg += &format!("<text x=\"{left}\" y=\"-4\">{name}</text>\n");

@@ -115,7 +115,8 @@ fn partition_may_forget_but_must_not_lie_afterwards() {
 
 #[test]
 fn node_that_is_cut_off_must_refuse_writes_under_majority() {
-    let (writes, cut) = (record(Workload::Register, &[(Set(1), ONE); 5]), fault_timeline(Fault::Partition, 0, 9000));
+    let writes = record(Workload::Register, &[(Set(1), ONE); 5]);
+    let cut = fault_timeline(Fault::Partition, 0, 9000);
     assert_eq!(find_breach(ConsistencyMode::DEFAULT, &cut, &writes), None);
     assert!(find_breach(ConsistencyMode::STRICT, &cut, &writes).is_some());
 }

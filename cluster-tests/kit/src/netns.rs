@@ -45,12 +45,14 @@ impl Network {
         }
         let mut network = Self { subnet, tag: format!("rd{subnet}"), addrs: Vec::new() };
         network.addrs = (0..machines).map(|at| network.host_addr(10 + at as u8)).collect();
-        let (bridge, own) = (network.bridge_name(), network.test_process_addr());
+        let bridge = network.bridge_name();
+        let own = network.test_process_addr();
         run_ip(&format!("addr add {own}/24 dev {bridge}"))?;
         run_ip(&format!("link set {bridge} up"))?;
         for at in 0..machines {
-            let (name, cable, plug) =
-                (network.namespace_name(at), network.bridge_veth_name(at), network.machine_veth_name(at));
+            let name = network.namespace_name(at);
+            let cable = network.bridge_veth_name(at);
+            let plug = network.machine_veth_name(at);
             run_ip(&format!("netns add {name}"))?;
             run_ip(&format!("link add {cable} type veth peer name {plug}"))?;
             run_ip(&format!("link set {plug} netns {name}"))?;
@@ -83,8 +85,9 @@ impl Network {
     /// # Errors
     /// `ip` fails.
     pub fn change_address(&mut self, machine: usize) -> io::Result<()> {
-        let (name, plug, addr) =
-            (self.namespace_name(machine), self.machine_veth_name(machine), self.host_addr(100 + machine as u8));
+        let name = self.namespace_name(machine);
+        let plug = self.machine_veth_name(machine);
+        let addr = self.host_addr(100 + machine as u8);
         run_ip(&format!("-n {name} addr del {}/24 dev {plug}", self.addrs[machine]))?;
         run_ip(&format!("-n {name} addr add {addr}/24 dev {plug}"))?;
         self.addrs[machine] = addr;

@@ -87,7 +87,8 @@ impl<S: Read + Write> Wire<S> {
     /// Reads exactly the expected bytes.
     #[track_caller]
     pub fn expect(&mut self, expected: &str) {
-        let (expected, mut read) = (expected.replace('|', "\r\n"), Vec::new());
+        let expected = expected.replace('|', "\r\n");
+        let mut read = Vec::new();
         // Ignore a read error: the assertion below shows how much of the reply arrived.
         let _ = self.reader().take(expected.len() as u64).read_to_end(&mut read);
         assert_eq!(String::from_utf8_lossy(&read), expected);
@@ -103,7 +104,8 @@ impl<S: Read + Write> Wire<S> {
     /// Reads up to the first `end`, inclusive.
     #[track_caller]
     pub fn read_until(&mut self, end: &str) -> String {
-        let (end, mut read) = (end.replace('|', "\r\n").into_bytes(), Vec::new());
+        let end = end.replace('|', "\r\n").into_bytes();
+        let mut read = Vec::new();
         while !read.ends_with(&end) {
             let len = self.stream.read_until(end[end.len() - 1], &mut read);
             assert!(matches!(len, Ok(1..)), "{len:?} after {}", read.escape_ascii());

@@ -155,7 +155,8 @@ impl<'h> PendingOperation<'h> {
     where
         'h: 'o,
     {
-        let (mut used, mut behind) = (0, 0);
+        let mut used = 0;
+        let mut behind = 0;
         for other in open {
             used |= other.bit;
             let is_read = matches!(other.operation.action, Action::Read(_));
@@ -217,7 +218,8 @@ mod tests {
     use super::*;
 
     fn completed(client: usize, called_ms: u64, returned_ms: u64, action: Action) -> Operation {
-        let (called, returned) = (Duration::from_millis(called_ms), Duration::from_millis(returned_ms));
+        let called = Duration::from_millis(called_ms);
+        let returned = Duration::from_millis(returned_ms);
         Operation { client, action, called, returned: Some(returned) }
     }
 

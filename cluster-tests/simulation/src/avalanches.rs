@@ -33,7 +33,8 @@ impl Site {
     fn start(workload: Workload) -> Self {
         let mut site = Self { node: Harness::new(Settings::default()), workload, random: fastrand::Rng::with_seed(1) };
         assert_eq!(site.node.run("CONFIG SET keep kept: shield-rules shielded:"), "+OK|");
-        let (rooms, policy) = ([f64::INFINITY; SIMULATED_SIZES], Policy::default());
+        let rooms = [f64::INFINITY; SIMULATED_SIZES];
+        let policy = Policy::default();
         site.node.node().store.sampler().tick(&SamplerInputs { limit_bytes: 0, rooms, policy, now_ms: 0 });
         site.fill();
         site.peak_during(8);
@@ -80,7 +81,8 @@ impl Site {
     /// Runs an advised command, and returns the peak that its sentence has promised.
     fn follow(&mut self, advice: &Value) -> u64 {
         let words: Vec<String> = serde_json::from_value(advice["command"]["call"].clone()).expect("a command");
-        let (text, command) = (advice["text"].as_str().expect("advice"), words.join(" "));
+        let text = advice["text"].as_str().expect("advice");
+        let command = words.join(" ");
         assert_eq!(self.node.run(&command), "+OK|", "{command}");
         let figure = text.split_once("fewer than ").and_then(|(_, rest)| rest.split(' ').next());
         figure.and_then(|figure| figure.replace(',', "").parse().ok()).unwrap_or_else(|| panic!("{text}"))
@@ -96,7 +98,8 @@ fn forecast_has_the_time_and_the_peak_of_the_loads() {
         Workload { prefix: "shielded:", ..PRICES },
     ] {
         let mut site = Site::start(workload);
-        let (avalanche, (peak, peak_ms)) = (site.avalanche(), site.peak_during(90));
+        let avalanche = site.avalanche();
+        let (peak, peak_ms) = site.peak_during(90);
         let [loads, until_ms] = ["loads_per_s", "until_ms"].map(|name| avalanche[name].as_u64().unwrap_or(0));
         let is_right = loads * 2 < peak * 3 && peak * 2 < loads * 3 && peak_ms.abs_diff(until_ms) < 5_000;
         assert!(is_right, "{workload:?}: {peak} at {peak_ms} after {avalanche}");

@@ -84,8 +84,10 @@ impl RatioStats {
 
 impl Churn {
     fn new(kind: NodeMix, size: usize, replicas: usize, seed: u64) -> Self {
-        let (owners, held) = ((f64::MAX, 0.0), (f64::MAX, 0.0));
-        let (moved, transfers) = (RatioStats::default(), RatioStats::default());
+        let owners = (f64::MAX, 0.0);
+        let held = (f64::MAX, 0.0);
+        let moved = RatioStats::default();
+        let transfers = RatioStats::default();
         let worst = WorstMetrics { owners, held, moved, transfers, zone_sharing: 0, runs: 0, sharers: 0.0 };
         let rng = fastrand::Rng::with_seed(seed);
         let mut churn = Self { rng, nodes: Vec::new(), placement: Holders::default(), replicas, kind, born: 0, worst };
@@ -167,7 +169,8 @@ impl Churn {
         let fair_held = fair_held_slot_counts(&self.nodes, self.replicas);
         let mut owned = vec![0.0; self.nodes.len()];
         let mut held = vec![0.0; self.nodes.len()];
-        let (mut sharing, mut pairs) = (0, BTreeSet::new());
+        let mut sharing = 0;
+        let mut pairs = BTreeSet::new();
         for slot in 0..SLOTS {
             let holders: Vec<usize> = self.placement.holders(slot).filter_map(|node| self.index(node)).collect();
             owned[holders[0]] += 1.0;

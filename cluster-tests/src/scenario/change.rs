@@ -75,7 +75,9 @@ impl fmt::Display for Report {
         }
         writeln!(f, "requests a second        {}", self.rate)?;
         for (name, window) in [("before", &self.before), ("during", &self.during), ("after", &self.after)] {
-            let (p50, p99, most) = (window.percentile(50.0), window.percentile(99.0), window.percentile(100.0));
+            let p50 = window.percentile(50.0);
+            let p99 = window.percentile(99.0);
+            let most = window.percentile(100.0);
             writeln!(
                 f,
                 "{name:<9} p50 {p50:?}, p99 {p99:?}, most {most:?}, errors {}, misses {}",
@@ -97,7 +99,8 @@ impl fmt::Display for Report {
 /// A node that should serve does not.
 pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let arguments: Vec<_> = plan.arguments.iter().map(String::as_str).collect();
-    let (last, count) = (plan.nodes - 1, plan.nodes - usize::from(plan.change == Change::Join));
+    let last = plan.nodes - 1;
+    let count = plan.nodes - usize::from(plan.change == Change::Join);
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(count, &arguments));
     let addrs = cluster.addrs(&[0, 1, 2]);
     let Schedule { keys, value_len, .. } = plan.schedule;
@@ -109,7 +112,8 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let _ = clients.take_window();
     clients.wait_for_replies(plan.before).await;
     let before = clients.take_window();
-    let (began, sent) = (Instant::now(), clients.sent());
+    let began = Instant::now();
+    let sent = clients.sent();
     let left_after = tokio::task::block_in_place(|| match plan.change {
         Change::Join => {
             cluster.add();

@@ -55,7 +55,8 @@ type ClientHistory = (Vec<(usize, Operation)>, Option<String>);
 pub async fn run(seed: u64) -> Result<Report, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &[]));
     let addrs = cluster.addrs(&[0, 1, 2]);
-    let (began, is_over) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+    let began = Instant::now();
+    let is_over = Arc::new(AtomicBool::new(false));
     let mut clients: Vec<JoinHandle<ClientHistory>> = Vec::new();
     for number in 0..CLIENTS {
         let mut conns = Vec::new();
@@ -67,7 +68,8 @@ pub async fn run(seed: u64) -> Result<Report, WireError> {
     }
     tokio::task::block_in_place(|| cluster.join_and_leave());
     is_over.store(true, Ordering::Relaxed);
-    let (mut histories, mut errors) = (vec![Vec::new(); KEYS], Vec::new());
+    let mut histories = vec![Vec::new(); KEYS];
+    let mut errors = Vec::new();
     for client in clients {
         let (seen, error) = client.await.map_err(std::io::Error::other)?;
         seen.into_iter().for_each(|(key, operation)| histories[key].push(operation));
@@ -107,7 +109,8 @@ impl Client {
     /// Sends one command through one of the nodes.
     async fn send_random_command(&mut self, key: &str) -> Result<Action, WireError> {
         let node = self.rng.usize(..self.conns.len());
-        let (conn, key) = (&mut self.conns[node], key.as_bytes());
+        let conn = &mut self.conns[node];
+        let key = key.as_bytes();
         let wrong = |reply: &Value| WireError::Refused(format!("{reply:?}"));
         match self.rng.u8(..8) {
             0 => {

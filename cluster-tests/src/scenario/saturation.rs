@@ -91,11 +91,13 @@ pub async fn run(lasting: Duration) -> Result<Report, WireError> {
     let cluster = tokio::task::block_in_place(|| ClusterProcess::start(NODES, &[]));
     let processors = available_parallelism().map_or(1, NonZero::get);
     let before = SuspicionCounters::read_from(&cluster.nodes)?;
-    let (began, used) = (Instant::now(), ProcessorTime::now()?);
+    let began = Instant::now();
+    let used = ProcessorTime::now()?;
     let clients = Flood::start(&cluster.addrs(&[0, 1, 2]), CLIENTS_PER_PROCESSOR * processors);
     let_time_pass(lasting).await;
     let busy_percent = ProcessorTime::now()?.busy_percent_since(&used);
-    let (clients, lasted) = (clients.finish().await, began.elapsed());
+    let clients = clients.finish().await;
+    let lasted = began.elapsed();
     // A false suspicion takes seconds to have an effect. Wait, so that suspicions which began under the load are
     // counted.
     let_time_pass(Duration::from_secs(3)).await;
@@ -121,7 +123,8 @@ impl ProcessorTime {
     }
 
     fn busy_percent_since(&self, before: &Self) -> f64 {
-        let (idle, all) = (self.idle - before.idle, self.all - before.all);
+        let idle = self.idle - before.idle;
+        let all = self.all - before.all;
         100.0 - 100.0 * idle as f64 / all.max(1) as f64
     }
 }

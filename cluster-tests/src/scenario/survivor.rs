@@ -41,7 +41,8 @@ pub async fn run() -> Result<Report, WireError> {
     for node in &cluster.nodes {
         keys.push(find_key_owned_by(node).await?);
     }
-    let (own, of_others) = (keys[0].as_str(), &keys[1..]);
+    let own = keys[0].as_str();
+    let of_others = &keys[1..];
     let mut conn = Conn::open(cluster.nodes[0].addr()).await?;
     conn.call(&[b"SET", own.as_bytes(), b"before"]).await?;
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());

@@ -45,7 +45,8 @@ fn sample_files_are_loaded_as_redis_or_valkey_loads_them() {
     let Some(folder) = std::env::var_os("TEST_RDB_FILES") else {
         return print_skip_reason("TEST_RDB_FILES names no folder with RDB files");
     };
-    let ((program, _link), peers) = (symlink_as_redis_server(), reference_servers());
+    let (program, _link) = symlink_as_redis_server();
+    let peers = reference_servers();
     for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         let Ok(dump) = fs::read(&path).inspect(|_| eprintln!("{}", path.display())) else { continue };
         let mut ours = ServerProcess::spawn(&program, Some(&dump), &[]);
@@ -94,8 +95,9 @@ fn node_does_not_start_with_a_bad_file_and_leaves_it_alone() {
 #[test]
 fn import_of_a_damaged_file_writes_nothing() {
     let (program, folder) = symlink_as_redis_server();
-    let (mut dump, path, node) =
-        (snapshot_with_keys(&program, 2000), folder.path().join("bad.rdb"), NodeProcess::start_standalone(&[]));
+    let mut dump = snapshot_with_keys(&program, 2000);
+    let path = folder.path().join("bad.rdb");
+    let node = NodeProcess::start_standalone(&[]);
     let at = dump.len() - 10;
     dump[at] ^= 1;
     fs::write(&path, dump).unwrap();
@@ -106,7 +108,8 @@ fn import_of_a_damaged_file_writes_nothing() {
 
 #[test]
 fn rediscli_auth_goes_to_a_node_only_if_it_needs_a_login_and_is_the_only_server() {
-    let (open, folder) = (NodeProcess::start_standalone(&[]), tempfile::tempdir().unwrap());
+    let open = NodeProcess::start_standalone(&[]);
+    let folder = tempfile::tempdir().unwrap();
     let locked = NodeProcess::start_standalone(&["--requirepass", "word"]);
     let run = |node: &NodeProcess, line: &str| {
         let mut command = Command::new(binary());
@@ -125,7 +128,8 @@ fn rediscli_auth_goes_to_a_node_only_if_it_needs_a_login_and_is_the_only_server(
 
 #[test]
 fn import_of_a_later_version_refuses_only_unknown_types() {
-    let (file, node) = (tempfile::NamedTempFile::new().unwrap(), NodeProcess::start_standalone(&[]));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = NodeProcess::start_standalone(&[]);
     let import = |start: &[u8]| {
         fs::write(&file, [start, b"\xff", &[0; 8]].concat()).unwrap();
         run_cli(&format!("import {} --node {}", file.path().display(), node.addr()))
@@ -141,7 +145,8 @@ fn import_of_a_later_version_refuses_only_unknown_types() {
 
 #[test]
 fn import_of_a_file_fails_if_an_existing_key_differs() {
-    let (file, node) = (tempfile::NamedTempFile::new().unwrap(), NodeProcess::start_standalone(&[]));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = NodeProcess::start_standalone(&[]);
     let ends = format!("{} --node {}", file.path().display(), node.addr());
     node.connect_raw().assert_reply("SET k old", "+OK|");
     assert!(run_cli(&format!("export {ends} --replace")).0);
@@ -156,7 +161,8 @@ fn full_disk_keeps_the_last_snapshot_and_the_node() {
     let node = ServerProcess::start(&binary(), None, &[]);
     let mut wire = node.connect_raw();
     wire.assert_reply("SET k v|SAVE", "+OK|+OK|");
-    let (good, temporary) = (node.read_dump_file(), node.dir.path().join(format!("dump.rdb.{}.tmp", node.addr.port())));
+    let good = node.read_dump_file();
+    let temporary = node.dir.path().join(format!("dump.rdb.{}.tmp", node.addr.port()));
     for (command, error) in [("SAVE", "No space left"), ("SHUTDOWN SAVE", "Errors trying to SHUTDOWN")] {
         std::os::unix::fs::symlink("/dev/full", &temporary).unwrap();
         wire.assert_reply("SET k other", "+OK|");
@@ -226,7 +232,8 @@ fn node_takes_the_place_of_a_redis_with_its_configuration() {
 
 #[test]
 fn export_leaves_out_no_database_during_a_failover_or_at_another_port() {
-    let (mut cluster, folder) = (ClusterProcess::start(3, &[]), tempfile::tempdir().unwrap());
+    let mut cluster = ClusterProcess::start(3, &[]);
+    let folder = tempfile::tempdir().unwrap();
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let mut wire = cluster.nodes[0].connect_raw();
     (0..16).for_each(|db| wire.assert_reply(&format!("SELECT {db}|SET {db} v|WAIT 1 0"), "+OK|+OK|:1|"));
@@ -249,11 +256,13 @@ fn assert_export_fails(node: &NodeProcess) -> String {
 
 /// Starts a proxy for `node`. Before it passes on a read of values, it sends a gate, and waits until that is dropped.
 fn start_proxy_with_gates(node: SocketAddr) -> (SocketAddr, mpsc::Receiver<mpsc::Sender<()>>) {
-    let (listener, (gates, received)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (gates, received) = mpsc::channel();
     let addr = listener.local_addr().unwrap();
     let relay = move |mut client: TcpStream| -> io::Result<()> {
         let mut server = TcpStream::connect(node)?;
-        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+        let mut from = server.try_clone()?;
+        let mut to = client.try_clone()?;
         thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
         let mut bytes = vec![0; 1 << 16];
         while let len @ 1.. = client.read(&mut bytes)? {
@@ -298,8 +307,10 @@ fn assert_disturbed_export_fails(
 
 #[test]
 fn disturbed_export_fails_and_keeps_the_earlier_file() {
-    let (mut cluster, folder) = (ClusterProcess::start(1, &["--replicas", "0"]), tempfile::tempdir().unwrap());
-    let (addr, file) = (cluster.nodes[0].addr(), &*folder.path().join("backup.rdb"));
+    let mut cluster = ClusterProcess::start(1, &["--replicas", "0"]);
+    let folder = tempfile::tempdir().unwrap();
+    let addr = cluster.nodes[0].addr();
+    let file = &*folder.path().join("backup.rdb");
     let mut wire = cluster.nodes[0].connect_raw();
     fill(&mut wire, 0..1);
     assert_disturbed_export_fails(addr, (file, ""), 0, || fs::write(file, "earlier").unwrap(), "exists already");
@@ -320,8 +331,10 @@ fn disturbed_export_fails_and_keeps_the_earlier_file() {
 
 #[test]
 fn refused_swapdb_does_not_fail_an_export() {
-    let (node, folder) = (NodeProcess::start_standalone(&[]), tempfile::tempdir().unwrap());
-    let ((proxy, gates), mut wire) = (start_proxy_with_gates(node.addr()), node.connect_raw());
+    let node = NodeProcess::start_standalone(&[]);
+    let folder = tempfile::tempdir().unwrap();
+    let (proxy, gates) = start_proxy_with_gates(node.addr());
+    let mut wire = node.connect_raw();
     fill(&mut wire, 0..1);
     let line = format!("export {}/backup.rdb --node {proxy}", folder.path().display());
     let export = thread::spawn(move || run_cli(&line));
@@ -335,7 +348,8 @@ fn refused_swapdb_does_not_fail_an_export() {
 #[test]
 fn export_without_a_quorum_succeeds_only_if_every_slot_has_a_holder() {
     for count in [2, 3] {
-        let (mut cluster, folder) = (ClusterProcess::start(count, &[]), tempfile::tempdir().unwrap());
+        let mut cluster = ClusterProcess::start(count, &[]);
+        let folder = tempfile::tempdir().unwrap();
         wait_until_slot_tables_agree(&mut cluster.nodes);
         let mut wire = cluster.nodes[0].connect_raw();
         fill(&mut wire, 0..100);
@@ -378,7 +392,8 @@ fn export_from_a_node_that_is_in_no_cluster_fails() {
 
 #[test]
 fn import_goes_on_after_a_value_that_is_too_large() {
-    let (file, source) = (tempfile::NamedTempFile::new().unwrap(), NodeProcess::start_standalone(&[]));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let source = NodeProcess::start_standalone(&[]);
     let mut wire = source.connect_raw();
     wire.query(&[
         "RPUSH".to_owned(),

@@ -62,8 +62,8 @@ struct ServerProcess {
 impl ServerProcess {
     /// Starts the server. `dump` is the content of the RDB file that it finds in its directory.
     fn spawn(program: &Path, dump: Option<&[u8]>, flags: &[&str]) -> Self {
-        let (dir, addr) =
-            (TempDir::new().expect("a directory"), SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free())));
+        let dir = TempDir::new().expect("a directory");
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));
         dump.iter().for_each(|dump| std::fs::write(dir.path().join("dump.rdb"), dump).expect("a file"));
         let log = std::fs::File::create(dir.path().join("log")).expect("a file");
         let mut command = Command::new(program);

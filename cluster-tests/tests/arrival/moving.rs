@@ -72,11 +72,14 @@ impl Drop for FollowProcess {
 
 /// Writes at random while `act` runs. `act` gets a function that waits for further writes.
 fn with_concurrent_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R) -> R {
-    let (seed, writes, is_over) = (fastrand::u64(..), AtomicU32::new(0), AtomicBool::new(false));
+    let seed = fastrand::u64(..);
+    let writes = AtomicU32::new(0);
+    let is_over = AtomicBool::new(false);
     eprintln!("seed {seed}");
     thread::scope(|scope| {
         scope.spawn(|| {
-            let (mut rng, mut wire) = (fastrand::Rng::with_seed(seed), Wire::connect(addr));
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut wire = Wire::connect(addr);
             while !is_over.load(Relaxed) {
                 wire.query_text(&random_write(&mut rng));
                 writes.fetch_add(1, Relaxed);
@@ -138,10 +141,8 @@ fn import_follows_writes_of_every_type_over_a_broken_link_and_the_export_is_the_
 #[test]
 fn keys_that_were_deleted_during_a_long_break_do_not_stay() {
     let Some((peer, _)) = reference_servers().pop() else { return };
-    let (old, node) = (
-        ServerProcess::start(&peer, None, &["--repl-diskless-sync", "no", "--repl-backlog-size", "16kb"]),
-        NodeProcess::start_standalone(&[]),
-    );
+    let old = ServerProcess::start(&peer, None, &["--repl-diskless-sync", "no", "--repl-backlog-size", "16kb"]);
+    let node = NodeProcess::start_standalone(&[]);
     let mut wire = old.connect_raw();
     fill(&mut wire, 0..10);
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
@@ -159,7 +160,8 @@ fn keys_that_were_deleted_during_a_long_break_do_not_stay() {
 #[test]
 fn server_that_refuses_psync_is_followed_by_tracking_and_so_is_the_way_back() {
     let Some((peer, _)) = reference_servers().pop() else { return };
-    let (old, cluster) = (ServerProcess::start(&peer, None, &[]), ClusterProcess::start(2, &[]));
+    let old = ServerProcess::start(&peer, None, &[]);
+    let cluster = ClusterProcess::start(2, &[]);
     let node = cluster.nodes[0].addr();
     old.connect_raw().assert_reply("ACL SETUSER mover on >p@ss ~* +@all -psync", "+OK|");
     fill_with_every_type(&mut old.connect_raw());
@@ -177,7 +179,8 @@ fn server_that_refuses_psync_is_followed_by_tracking_and_so_is_the_way_back() {
 #[test]
 fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_back_nearly_empty() {
     let Some((peer, _)) = reference_servers().pop() else { return };
-    let (old, mut cluster) = (ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS), ClusterProcess::start(2, &[]));
+    let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
+    let mut cluster = ClusterProcess::start(2, &[]);
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, cluster.nodes[0].addr()));
     old.connect_raw().assert_reply("SET first v", "+OK|");
     cluster.nodes[0].terminate();
@@ -185,7 +188,8 @@ fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_
     old.connect_raw().assert_reply("MSET second v third v", "+OK|");
     let mut wire = cluster.nodes[1].connect_raw();
     wait_until("the write arrives", || wire.query_text("DBSIZE") == "3");
-    let (addr, port) = (old.addr, old.addr.port().to_string());
+    let addr = old.addr;
+    let port = old.addr.port().to_string();
     import.signal("-STOP");
     drop(old);
     let dir = TempDir::new().unwrap();
@@ -221,8 +225,10 @@ fn import_keeps_its_copy_if_the_source_becomes_the_replica_of_an_empty_master() 
 #[test]
 fn lists_that_were_emptied_do_not_count_as_keys_that_the_source_has_lost() {
     let Some((peer, _)) = reference_servers().pop() else { return };
-    let (old, node) = (ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS), NodeProcess::start_standalone(&[]));
-    let (mut source, mut wire) = (old.connect_raw(), node.connect_raw());
+    let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
+    let node = NodeProcess::start_standalone(&[]);
+    let mut source = old.connect_raw();
+    let mut wire = node.connect_raw();
     (0..10).for_each(|at| source.assert_reply(&format!("RPUSH list:{at} job"), ":1|"));
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
     (1..10).for_each(|at| source.assert_reply(&format!("LPOP list:{at}"), "$3|job|"));
@@ -246,7 +252,8 @@ fn copy_within_one_cluster_is_refused() {
 #[test]
 fn way_back_deletes_no_key_at_a_join_or_when_the_cluster_is_lost() {
     let Some((peer, _)) = reference_servers().pop() else { return };
-    let (old, mut cluster) = (ServerProcess::start(&peer, None, &[]), ClusterProcess::start(2, &[]));
+    let old = ServerProcess::start(&peer, None, &[]);
+    let mut cluster = ClusterProcess::start(2, &[]);
     let node = cluster.nodes[0].addr();
     fill(&mut cluster.nodes[0].connect_raw(), 0..100);
     let mut export = FollowProcess::start(&format!("export redis://{} --node {node}", old.addr));
@@ -284,7 +291,8 @@ fn import_keeps_its_copy_if_the_source_refuses_to_be_read_again() {
 fn import_from_a_replica_continues_in_the_database_of_its_master() {
     let Some((peer, _)) = reference_servers().pop() else { return };
     let [master, replica] = [(); 2].map(|()| ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS));
-    let (node, mut wire) = (NodeProcess::start_standalone(&[]), master.connect_raw());
+    let node = NodeProcess::start_standalone(&[]);
+    let mut wire = master.connect_raw();
     replica.connect_raw().assert_reply(&format!("REPLICAOF 127.0.0.1 {}", master.addr.port()), "+OK|");
     wait_until("the replica is up", || {
         replica.connect_raw().query_text("INFO replication").contains("master_link_status:up")
@@ -300,10 +308,8 @@ fn import_from_a_replica_continues_in_the_database_of_its_master() {
 #[test]
 fn import_fails_if_the_destination_has_evicted_what_it_got() {
     let Some((peer, _)) = reference_servers().pop() else { return };
-    let (old, node) = (
-        ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS),
-        NodeProcess::start_standalone(&["--maxmemory", "14mb"]),
-    );
+    let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
+    let node = NodeProcess::start_standalone(&["--maxmemory", "14mb"]);
     let import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
     // Use random text, so that compression saves at most a third.
     let text = String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(1_000_000));
@@ -335,9 +341,10 @@ fn import_names_the_keys_that_a_renamed_flush_has_deleted() {
 fn import_deletes_only_what_it_has_written() {
     let Some((peer, _)) = reference_servers().pop() else { return };
     for flags in ["", " --scan"] {
-        let (old, node) =
-            (ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS), NodeProcess::start_standalone(&[]));
-        let (mut source, mut wire) = (old.connect_raw(), node.connect_raw());
+        let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
+        let node = NodeProcess::start_standalone(&[]);
+        let mut source = old.connect_raw();
+        let mut wire = node.connect_raw();
         source.assert_reply("SET k0 v", "+OK|");
         source.query(&["FUNCTION", "LOAD", &FUNCTION_LIBRARY.replace("answer", "copied")]);
         let import = FollowProcess::start(&format!("import redis://{} --node {}{flags}", old.addr, node.addr()));
@@ -367,7 +374,8 @@ fn import_deletes_only_what_it_has_written() {
 
 #[test]
 fn export_to_a_file_succeeds_while_clients_write() {
-    let (node, file) = (NodeProcess::start_standalone(&[]), NamedTempFile::new().unwrap());
+    let node = NodeProcess::start_standalone(&[]);
+    let file = NamedTempFile::new().unwrap();
     let export = format!("export {} --node {} --format redis --replace", file.path().display(), node.addr());
     let (is_ok, output) = with_concurrent_writes(node.addr(), |more| (more(), run_cli(&export)).1);
     assert!(is_ok && output.contains("no difference"), "{output}");
@@ -407,11 +415,9 @@ fn commands_of_the_guide_work() {
     let (Some(_), Some((peer, _))) = (programs::find("redis-cli"), reference_servers().into_iter().next()) else {
         return;
     };
-    let (old, cluster, dir) = (
-        ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS),
-        ClusterProcess::start(2, &[]),
-        TempDir::new().unwrap(),
-    );
+    let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
+    let cluster = ClusterProcess::start(2, &[]);
+    let dir = TempDir::new().unwrap();
     fill_with_every_type(&mut old.connect_raw());
     let blocks = include_str!("../../../docs/from-redis.md").split("```sh\n").skip(1);
     let script: String = blocks.filter_map(|block| block.split("```").next()).collect();

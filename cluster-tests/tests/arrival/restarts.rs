@@ -147,7 +147,8 @@ fn cluster_that_is_stopped_under_writes_has_every_acknowledged_one() {
     let mut cluster = start_filled_cluster(3, &[]);
     // The second time node 0 stays away, so its slots come from their replicas.
     for (round, back) in [&[2, 0, 1][..], &[1, 2]].into_iter().enumerate() {
-        let (acknowledged, mut wire) = (AtomicU32::new(0), cluster.nodes[1].connect_raw());
+        let acknowledged = AtomicU32::new(0);
+        let mut wire = cluster.nodes[1].connect_raw();
         thread::scope(|scope| {
             scope.spawn(|| {
                 let write = |at: u32| {
@@ -178,7 +179,8 @@ fn cluster_that_is_stopped_under_writes_has_every_acknowledged_one() {
             cluster.nodes[*at].wait_ready();
         }
         cluster.wait_settled(back.len());
-        let (count, mut wire) = (acknowledged.into_inner(), cluster.nodes[2].connect_raw());
+        let count = acknowledged.into_inner();
+        let mut wire = cluster.nodes[2].connect_raw();
         // Do not check the key `deleted + 1`: its deletion may have run without being acknowledged.
         let deleted = (count - 2) / 4;
         (0..=deleted).for_each(|key| wire.assert_reply(&format!("EXISTS w{round}:{key}"), ":0|"));
@@ -222,7 +224,8 @@ fn start_in_dir(dir: &Path, addr: SocketAddr, seed: Option<SocketAddr>) -> NodeP
 fn joining_node_leaves_the_files_of_its_seed_that_has_not_started_yet() {
     let mut cluster = start_filled_cluster(1, &[]);
     stop(&mut cluster, &[0]);
-    let (seed, file) = (cluster.nodes[0].addr(), cluster.nodes[0].cluster_file());
+    let seed = cluster.nodes[0].addr();
+    let file = cluster.nodes[0].cluster_file();
     cluster.nodes.push(start_in_dir(file.parent().unwrap(), free_addr(), Some(seed)));
     cluster.nodes[1].wait_until("looks for its seed", |node| node.log().contains("not in a cluster yet"));
     cluster.nodes[0].start_again(&[]);
@@ -249,7 +252,8 @@ fn run_in_the_same_folder_without_dir_leaves_no_outdated_snapshot() {
 fn node_leaves_no_snapshot_for_a_successor_that_serves_already() {
     let mut cluster = start_filled_cluster(1, &[]);
     cluster.nodes[0].wait_until("has saved its cluster", |node| node.cluster_file().exists());
-    let (addr, file) = (same_port_on_other_ip(&cluster.nodes[0]), cluster.nodes[0].cluster_file());
+    let addr = same_port_on_other_ip(&cluster.nodes[0]);
+    let file = cluster.nodes[0].cluster_file();
     let mut successor = start_in_dir(file.parent().unwrap(), addr, None);
     successor.wait_ready();
     stop(&mut cluster, &[0]);
@@ -344,7 +348,8 @@ fn member_that_comes_late_keeps_its_snapshot_for_an_import() {
     restart_without_restore_wait(&mut cluster.nodes[0]);
     cluster.restart(1);
     cluster.wait_settled(2);
-    let (file, node) = (cluster.nodes[1].cluster_file().with_extension("unused.rdb"), cluster.nodes[0].addr());
+    let file = cluster.nodes[1].cluster_file().with_extension("unused.rdb");
+    let node = cluster.nodes[0].addr();
     let (is_ok, output) = run_cli(&format!("import {} --node {node}", file.display()));
     assert!(is_ok && run_cli(&format!("doctor --node {node}")).1.contains("unused.rdb"), "{output}");
     assert_key_count(&cluster.nodes[0], KEYS);
@@ -368,7 +373,8 @@ fn stop_saves_all_writes_of_a_script_or_none() {
     for (turns, timeout_s, wanted) in [("3e7", "60", "2"), ("1e15", "1", "0")] {
         let mut cluster = ClusterProcess::start(1, &["--shutdown-timeout", timeout_s, "--busy-reply-threshold", "1"]);
         let script = format!("redis.call('set', 'a', 1) for i = 1, {turns} do end redis.call('set', 'b', 1)");
-        let (mut client, mut other) = (cluster.nodes[0].connect_raw(), cluster.nodes[0].connect_raw());
+        let mut client = cluster.nodes[0].connect_raw();
+        let mut other = cluster.nodes[0].connect_raw();
         thread::scope(|scope| {
             scope.spawn(|| client.query(&["EVAL", &script, "0"]));
             wait_until("it runs", || other.query_text("GET a") != "Null");
@@ -408,7 +414,8 @@ fn restored_value_under_a_rule_is_loaded_again_by_one_reader() {
     wire.assert_reply("SET page:1 old EX 3600|SET page:lock mine NX EX 3600", "+OK|+OK|");
     stop(&mut cluster, &[0]);
     restart_in_order(&mut cluster, &[0]);
-    let (mut first, mut second) = (cluster.nodes[0].connect_raw(), Wire::connect(cluster.nodes[0].addr()));
+    let mut first = cluster.nodes[0].connect_raw();
+    let mut second = Wire::connect(cluster.nodes[0].addr());
     wait_until("it is due", || first.query_text("GET page:1") == "Null");
     assert_eq!([second.query_text("GET page:1"), second.query_text("GET page:lock")], ["old", "mine"]);
 }

@@ -47,8 +47,8 @@ impl Folder {
 
     /// The output of redis-cli and of `rondache status`, with this client certificate.
     fn ask(&self, node: &NodeProcess, name: &str) -> String {
-        let (tls, addr) =
-            (format!("--tls --cacert ca.crt --cert {name}.crt --key {name}.key"), node.configured_addr("tls-listen"));
+        let tls = format!("--tls --cacert ca.crt --cert {name}.crt --key {name}.key");
+        let addr = node.configured_addr("tls-listen");
         self.run(&format!(
             "redis-cli {tls} -p {} PING; \"$PROGRAM\" status {tls} --node {addr} >status && echo OK",
             addr.port()

@@ -35,11 +35,13 @@ async fn loaded_value_is_cached_in_valkey() {
 async fn client_connects_anew_when_its_server_has_become_a_replica() {
     let Some([old, new]) = Valkey::start().zip(Valkey::start()).map(<[_; 2]>::from) else { return };
     // Like a name that leads to the old primary first, and to the new one afterwards.
-    let (name, addrs) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), [old.addr, old.addr, new.addr, new.addr]);
+    let name = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addrs = [old.addr, old.addr, new.addr, new.addr];
     let builder = Client::builder().seed(name.local_addr().unwrap().to_string()).connect_timeout(TEST_TIMEOUT);
     tokio::spawn(async move {
         for addr in addrs {
-            let (mut from, mut to) = (name.accept().await.unwrap().0, TcpStream::connect(addr).await.unwrap());
+            let mut from = name.accept().await.unwrap().0;
+            let mut to = TcpStream::connect(addr).await.unwrap();
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
         }
     });

@@ -24,7 +24,8 @@ impl Valkey {
             .stdout(Stdio::null())
             .spawn()
             .expect("Valkey starts");
-        let (mut valkey, deadline) = (Self { child, addr }, Instant::now() + TEST_TIMEOUT);
+        let mut valkey = Self { child, addr };
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while TcpStream::connect(addr).is_err() {
             assert!(matches!(valkey.child.try_wait(), Ok(None)), "Valkey has ended");
             assert!(Instant::now() < deadline, "Valkey does not listen");

@@ -209,7 +209,8 @@ fn queues_in_a_whole_database_lose_no_job_when_its_owner_is_killed() {
 
 #[test]
 fn celery_on_one_node_is_told_what_to_do_and_goes_on_with_three() {
-    let (celery, mut cluster) = (Application::new("python/celery_app.py"), ClusterProcess::start(1, &[]));
+    let celery = Application::new("python/celery_app.py");
+    let mut cluster = ClusterProcess::start(1, &[]);
     let node = &mut cluster.nodes[0];
     let Some(result) = celery.run(&url(node, SPREAD_DB), &[], || ()) else { return };
     assert_eq!(result, Ok(()));

@@ -12,7 +12,8 @@ use super::{assert_contains, eval, key_owned_by, three_nodes};
 fn assert_invalidated(options: &str, read: impl Fn(&mut Wire, &str)) {
     let nodes = three_nodes(&[]);
     let (mut reader, _) = Wire::connect_resp3(nodes[1].addr());
-    let (mut writer, mut flushes) = (nodes[2].connect_raw(), 0);
+    let mut writer = nodes[2].connect_raw();
+    let mut flushes = 0;
     reader.assert_reply(&format!("CLIENT TRACKING ON {options}"), "+OK|");
     for key in (10..40).map(|number| format!("k{number}")) {
         read(&mut reader, &key);
@@ -34,8 +35,10 @@ fn commands_about_connections_in_a_transaction_run_at_the_entry_node() {
     let key = key_owned_by(&nodes[0], "k");
     let mut bystanders: Vec<Wire> = (0..20).map(|_| nodes[0].connect_raw()).collect();
     let ids: Vec<String> = bystanders.iter_mut().map(|wire| wire.query_text("CLIENT ID")).collect();
-    let (mut wire, mut victim) = (nodes[1].connect_raw(), nodes[1].connect_raw());
-    let (own, victims) = (wire.query_text("CLIENT ID"), victim.query_text("CLIENT ID"));
+    let mut wire = nodes[1].connect_raw();
+    let mut victim = nodes[1].connect_raw();
+    let own = wire.query_text("CLIENT ID");
+    let victims = victim.query_text("CLIENT ID");
     wire.send(&format!("MULTI|SET {key} 1|CLIENT ID|CLIENT SETNAME me|CLIENT KILL ID {victims}|EXEC"));
     wire.expect(&format!("+OK|{}*4|+OK|:{own}|+OK|:1|", "+QUEUED|".repeat(4)));
     victim.expect_closed();
@@ -84,7 +87,8 @@ fn client_that_was_killed_or_unblocked_takes_no_element() {
 fn client_with_watched_keys_can_wait_again() {
     let mut nodes = three_nodes(&[]);
     let key = key_owned_by(&nodes[0], "k");
-    let (mut waiter, mut pusher) = (nodes[1].connect_raw(), nodes[0].connect_raw());
+    let mut waiter = nodes[1].connect_raw();
+    let mut pusher = nodes[0].connect_raw();
     waiter.assert_reply(&format!("WATCH {key}"), "+OK|");
     for _ in 0..2 {
         waiter.send(&format!("BLPOP {key} 0"));

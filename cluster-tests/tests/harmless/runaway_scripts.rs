@@ -59,8 +59,10 @@ fn script_cannot_hide_from_being_killed() {
 #[test]
 fn with_default_settings_other_nodes_answer_busy_and_kill_the_script() {
     let mut nodes = three_nodes(&["--threads", "2"]);
-    let (key, elsewhere) = (key_owned_by(&nodes[0], "k"), key_owned_by(&nodes[2], "k"));
-    let (mut runner, mut watcher) = (nodes[1].connect_raw(), nodes[0].connect_raw());
+    let key = key_owned_by(&nodes[0], "k");
+    let elsewhere = key_owned_by(&nodes[2], "k");
+    let mut runner = nodes[1].connect_raw();
+    let mut watcher = nodes[0].connect_raw();
     start_script("while true do end", &key, &mut runner, &mut nodes[0]);
     watcher.send("INFO");
     let mut wire = nodes[2].connect_raw();

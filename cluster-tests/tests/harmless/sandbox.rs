@@ -163,6 +163,7 @@ fn long_chain_of_conditions_compiles_as_fast_as_a_sum() {
         assert_eq!(eval(&mut wire, &script, "k"), expected);
         node.cpu_time() - before
     };
-    let (sum, conditions) = (time_of("a + ", "7"), time_of("b or ", "7"));
+    let sum = time_of("a + ", "7");
+    let conditions = time_of("b or ", "7");
     assert!(conditions < sum * 5 + Duration::from_millis(200), "{conditions:?} against {sum:?}");
 }

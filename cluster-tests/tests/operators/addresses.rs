@@ -20,7 +20,8 @@ use super::{
 fn restarted_node_ignores_another_cluster_at_the_address_of_a_former_member() {
     for strangers in [REMOTE_ACCESS_FLAGS, "--cluster-secret a-secret-of-other-test-nodes"] {
         let mut cluster = ClusterProcess::start(2, &Vec::from_iter(REMOTE_ACCESS_FLAGS.split(' ')));
-        let (own, taken) = (cluster.nodes[0].cluster_id(), cluster.nodes[1].port());
+        let own = cluster.nodes[0].cluster_id();
+        let taken = cluster.nodes[1].port();
         cluster.nodes[0].wait_until("has saved the other", |node| {
             std::fs::read_to_string(node.cluster_file()).is_ok_and(|saved| saved.contains(&format!(":{taken}")))
         });

@@ -52,11 +52,14 @@ fn thin_link_costs_a_second_of_writes_at_most() {
     let Some(network) = network_or_skip(2) else { return };
     let mut nodes = start_cluster_on(&network, 2, "--threads 1");
     let owner = usize::from(Wire::connect(nodes[0].redirect_addr()).query_text("GET {a}").starts_with("MOVED"));
-    let (mut wire, keys) = (nodes[owner].connect_raw(), Vec::from_iter((0..2_000).map(|key| format!("{{a}}{key}"))));
+    let mut wire = nodes[owner].connect_raw();
+    let keys = Vec::from_iter((0..2_000).map(|key| format!("{{a}}{key}")));
     wire.assert_reply(&format!("MSET {} old|WAIT 1 0", keys.join(" old ")), "+OK|:1|");
     network.run(owner, "tc qdisc add dev DEV root tbf rate 2mbit burst 16kb latency 20ms").expect("a thin link");
     // Write twice as much as the link carries.
-    let (began, mut sent, mut deleted_at) = (Instant::now(), Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut sent = Instant::now();
+    let mut deleted_at = Vec::new();
     for key in keys.iter().take_while(|_| began.elapsed() < Duration::from_secs(8)) {
         // The replies take the thin link, too. So the size follows the time that the last round has taken.
         let len = 500 * std::mem::replace(&mut sent, Instant::now()).elapsed().as_millis().clamp(1, 400) as usize;

@@ -41,8 +41,8 @@ async fn one_main_port_behind_a_firewall_serves_tables_and_ends_their_leases() {
     let client =
         Client::builder().seed(nodes[0].addr().to_string()).connect_timeout(TEST_TIMEOUT).build().await.unwrap();
     let cache = Cache::builder().read_timeout(Duration::from_secs(2)).build(client);
-    let (rows, began): (Table<u32, u32>, _) =
-        (cache.table("row", TEST_TIMEOUT).loader(|key| async move { Ok(key) }), Instant::now());
+    let rows: Table<u32, u32> = cache.table("row", TEST_TIMEOUT).loader(|key| async move { Ok(key) });
+    let began = Instant::now();
     for key in (0..20).chain(0..20) {
         assert_eq!(rows.get(&key).await.unwrap(), key);
     }

@@ -39,7 +39,8 @@ fn repeat_request_during(
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let client = scope.spawn(|| {
-            let (mut errors, mut slowest) = (Vec::new(), Duration::ZERO);
+            let mut errors = Vec::new();
+            let mut slowest = Duration::ZERO;
             while !is_over.load(Relaxed) {
                 let began = Instant::now();
                 errors.extend(Some(ask()).filter(|reply| !reply.starts_with("+OK")));
@@ -66,7 +67,8 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
          option httpchk GET /readyz\n"
     );
     for node in &cluster.nodes {
-        let (addr, admin) = (node.addr(), node.port() + ADMIN_OFFSET);
+        let addr = node.addr();
+        let admin = node.port() + ADMIN_OFFSET;
         config += &format!(" server n{admin} {addr} check port {admin} rise 1\n");
     }
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -121,7 +123,8 @@ fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
     assert!(cluster.nodes[4].wait().success());
     cluster.nodes[3].kill();
     wait_until_slot_tables_agree(&mut cluster.nodes[..3]);
-    let (dead, calm_since) = (cluster.nodes[3].addr(), Instant::now());
+    let dead = cluster.nodes[3].addr();
+    let calm_since = Instant::now();
     let node = &mut cluster.nodes[0];
     assert_eq!(count_existing_keys(node, 0..10_000), Some(10_000), "a leave ends only when its replicas are replaced");
     assert!(run_doctor(node).1.contains("rondache forget"));

@@ -47,7 +47,9 @@ fn redis_cli_reaches_every_key_through_any_node() {
 #[test]
 fn keys_that_are_written_together_expire_at_different_times() {
     let cluster = start(2, &["--replicas", "0"]);
-    let (mut writer, mut reader, page) = (cluster.nodes[0].connect(), cluster.nodes[1].connect(), "x".repeat(512));
+    let mut writer = cluster.nodes[0].connect();
+    let mut reader = cluster.nodes[1].connect();
+    let page = "x".repeat(512);
     (0..KEYS).for_each(|number| call(&mut writer, &format!("SET page:{number} {page} EX 100000")));
     let ttls_s: Vec<u32> = (0..KEYS).map(|number| call(&mut reader, &format!("TTL page:{number}"))).collect();
     assert!(ttls_s.iter().all(|ttl_s| (89_000..=100_000).contains(ttl_s)), "{ttls_s:?}");

@@ -43,7 +43,8 @@ fn sources() -> Vec<Source> {
     let mut sources = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).expect("a readable folder").map(|entry| entry.expect("a readable entry")) {
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
             if path.is_dir() && name != "target" && !name.starts_with('.') {
                 folders.push(path);
             } else if name.ends_with(".rs") || name.ends_with(".py") {
@@ -159,7 +160,9 @@ fn files_that_the_guides_for_engineers_name_exist() {
 
 #[test]
 fn gate_runs_the_tests_that_the_guarantees_name() {
-    let (sources, guarantees, gate) = (sources(), read("docs/guarantees.md"), read(".ci/run"));
+    let sources = sources();
+    let guarantees = read("docs/guarantees.md");
+    let gate = read(".ci/run");
     let (_, table) = guarantees.split_once("## The tests of").expect("a table of tests");
     let is_run = |name: &&str| {
         let before = sources.iter().find_map(|source| source.text.split_once(&format!("fn {name}()")));
@@ -182,7 +185,8 @@ fn runs_ignored_group(script: &str, attribute: &str) -> bool {
 
 #[test]
 fn script_runs_every_ignored_test() {
-    let (gate, nightly) = (read(".ci/run"), read(".ci/nightly"));
+    let gate = read(".ci/run");
+    let nightly = read(".ci/nightly");
     let mut places = Vec::new();
     for source in sources() {
         // Ignored tests of real clusters must run in `.ci/run`. Only those of `upgrade.rs`, which need a second
@@ -321,7 +325,8 @@ fn circles_of_imports_have_few_files() {
         .map(|folder| import_graph(&format!("{folder}src/")))
     {
         let reached_from = |start| {
-            let (mut reached, mut next) = (BTreeSet::new(), vec![start]);
+            let mut reached = BTreeSet::new();
+            let mut next = vec![start];
             while let Some(module) = next.pop() {
                 next.extend(imports[module].iter().filter(|to| reached.insert(*to)));
             }

@@ -37,7 +37,8 @@ pub(crate) struct CallStats {
 
 impl Load {
     pub(crate) fn start(client: &Client) -> Self {
-        let (done, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let done = Arc::new(AtomicU64::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = JoinSet::new();
         for task in 0..TASKS {
             tasks.spawn(write_and_read_until_stopped(client.clone(), task, done.clone(), stop.clone()));

@@ -186,7 +186,8 @@ fn restarts_before_the_return_of_a_node_that_missed_a_stop_bring_no_deleted_key_
 #[test]
 fn node_that_is_restarted_behind_a_rejecting_firewall_deletes_no_key() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
-    let (network, node) = (&machines.network, &mut machines.nodes[0]);
+    let network = &machines.network;
+    let node = &mut machines.nodes[0];
     let rules = "nft add table inet wall; add chain inet wall out { type filter hook output priority 0; }; \
         add rule inet wall out tcp dport 16379 reject with tcp reset; \
         add rule inet wall out tcp sport 16379 tcp flags & rst == 0 drop; add rule inet wall out udp dport 16379 drop";
@@ -264,7 +265,8 @@ fn fill_whole_database_and_freeze_each_node(arguments: &[&str], keys: usize, val
     }
     let mut longest = Duration::ZERO;
     for frozen in 0..3 {
-        let (other, began) = ((frozen + 1) % 3, Instant::now());
+        let other = (frozen + 1) % 3;
+        let began = Instant::now();
         cluster.nodes[frozen].freeze();
         wait_for_live_members(&mut cluster.nodes[other], 2);
         cluster.nodes[other].wait_until("has run alone for a while", |_| began.elapsed() >= Duration::from_secs(3));

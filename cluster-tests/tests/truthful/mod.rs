@@ -268,7 +268,8 @@ fn user_and_library_stay_deleted_when_a_node_returns_after_many_more_deletions()
 #[test]
 fn logins_are_as_configured_after_each_rolling_restart() {
     let mut nodes = ClusterProcess::start(2, &CLUSTER_SECRET_ARGS);
-    let (password, users) = (["--requirepass", "word"], ["--user", "default off", "--user", "app on >word +@all"]);
+    let password = ["--requirepass", "word"];
+    let users = ["--user", "default off", "--user", "app on >word +@all"];
     let logins = ["PING", "AUTH word", "AUTH app word"];
     for (flags, works) in [(&password[..], 1), (&users, 2), (&password, 1), (&[], 0)] {
         for at in 0..2 {

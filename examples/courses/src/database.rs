@@ -80,7 +80,8 @@ impl Database {
             idle.push(address.connect().await?);
         }
         idle[0].batch_execute(include_str!("schema.sql")).await?;
-        let (idle, permits) = (Mutex::new(idle), Semaphore::new(POOL_SIZE));
+        let idle = Mutex::new(idle);
+        let permits = Semaphore::new(POOL_SIZE);
         Ok(Arc::new(Self { idle, permits, reads: 0.into(), queue: 0.into(), longest_queue: 0.into() }))
     }
 

@@ -106,7 +106,8 @@ async fn serve(options: Options) -> Result<()> {
 #[tokio::main]
 async fn main() -> Result<()> {
     // Returning drops the nodes, which ends their processes.
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         ended = serve(Options::parse()) => ended,
         _ = interrupt.recv() => Ok(()),

@@ -52,7 +52,8 @@ impl Nodes {
             let node = command.arg("--dir").arg(self.dir.path()).stdout(Stdio::null()).kill_on_drop(true).spawn();
             self.running.push(node.map_err(|error| format!("{}: {error}", self.program.display()))?);
         }
-        let (client, began) = (self.client()?, Instant::now());
+        let client = self.client()?;
+        let began = Instant::now();
         let wanted = [format!("cluster_members_alive:{NODES}"), "cluster_settled:1".to_owned()];
         let is_settled = |info: String| wanted.iter().all(|line| info.contains(line));
         while !client.query(Cmd::new("INFO").arg("cluster")).await.is_ok_and(is_settled) {

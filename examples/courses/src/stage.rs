@@ -176,7 +176,8 @@ impl Stage {
 
     /// Visitors arrive at a steady rate, however slow the site is.
     async fn send_visitors(self: Arc<Self>, rate: u32) {
-        let (mut arrivals, room) = (interval(Duration::from_secs(1) / rate), Arc::new(Semaphore::new(VISITORS_MAX)));
+        let mut arrivals = interval(Duration::from_secs(1) / rate);
+        let room = Arc::new(Semaphore::new(VISITORS_MAX));
         loop {
             arrivals.tick().await;
             // A few courses get most of the visits.
@@ -187,7 +188,8 @@ impl Stage {
                 1 => Page::Course(id),
                 _ => Page::Recommendations(id),
             };
-            let (stage, place) = (self.clone(), room.clone().try_acquire_owned());
+            let stage = self.clone();
+            let place = room.clone().try_acquire_owned();
             tokio::spawn(async move {
                 match place.is_ok() && stage.page(page).await.is_ok() {
                     true => stage.update_stats(|figures| figures.pages += 1),

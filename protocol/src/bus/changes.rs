@@ -249,8 +249,8 @@ mod tests {
 
     #[test]
     fn nodes_part_where_the_first_of_them_leaves_their_last_common_epoch() {
-        let (owner, claimant) =
-            (change_list(&[(1, 0), (2, 5)], 9, &[]), change_list(&[(1, 0), (2, 5), (3, 7), (4, 20)], 30, &[]));
+        let owner = change_list(&[(1, 0), (2, 5)], 9, &[]);
+        let claimant = change_list(&[(1, 0), (2, 5), (3, 7), (4, 20)], 30, &[]);
         assert_eq!((owner.fork_seq(&claimant), claimant.fork_seq(&owner)), (Some(7), Some(7)));
         assert_eq!(owner.fork_seq(&change_list(&[(8, 0)], 9, &[])), None);
     }

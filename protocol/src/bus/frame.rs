@@ -200,7 +200,8 @@ mod tests {
             for (kind, flags, payload) in &frames {
                 encode(&mut wire, *kind, *flags, payload, LEN_MAX).expect("a short frame");
             }
-            let (mut buf, mut got) = (Vec::new(), Vec::new());
+            let mut buf = Vec::new();
+            let mut got = Vec::new();
             for bytes in wire.chunks(chunk) {
                 buf.extend_from_slice(bytes);
                 while let Some((frame, used)) = decode(&buf, LEN_MAX).expect("an undamaged frame") {

@@ -313,7 +313,8 @@ fn visit_keys_of_spec<'a>(
         FindKeys::Count { count_at, first, step } => {
             let count_at = relative(count_at)?;
             let count = if count_at < argc { parse_count(arg(count_at)) } else { None };
-            let (count, first) = (count.ok_or(KeysError)?, relative(first)?);
+            let count = count.ok_or(KeysError)?;
+            let first = relative(first)?;
             let span = count.checked_mul(usize::from(step.unsigned_abs())).ok_or(KeysError)?;
             (first, first.checked_add(span).filter(|end| *end <= argc).ok_or(KeysError)?, step)
         }

@@ -81,8 +81,8 @@ mod tests {
     fn reader_stops_at_the_end_of_a_reply_however_it_arrives() {
         let bytes = [&encode_request(&["a long word", ""])[..], b":7\r\nrest"].concat();
         for piece_len in 1..=bytes.len() {
-            let (mut reader, mut stream) =
-                (ReplyReader::default(), io::BufReader::with_capacity(piece_len, &bytes[..]));
+            let mut reader = ReplyReader::default();
+            let mut stream = io::BufReader::with_capacity(piece_len, &bytes[..]);
             let words = ["a long word", ""].map(|word| Value::Bulk(word.into()));
             assert_eq!(reader.read(&mut stream).unwrap(), Value::Array(words.into()));
             assert_eq!(reader.read(&mut stream).unwrap(), Value::Integer(7));

@@ -144,7 +144,8 @@ fn write_pairs(pairs: &[(Value, Value)], writer: &mut ReplyWriter<'_>) {
 /// The first complete reply in `replies`, and what follows it. `None` if there is none.
 #[must_use]
 pub fn split_first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (mut at, mut missing) = (0_usize, 1_usize);
+    let mut at = 0_usize;
+    let mut missing = 1_usize;
     while missing > 0 {
         missing -= 1;
         let line = replies.get(at..)?;

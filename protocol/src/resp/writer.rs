@@ -375,7 +375,8 @@ impl<'a> ReplyWriter<'a> {
         match count {
             0..=9 => self.buf.extend_from_slice(&[kind, b'0' + count as u8, b'\r', b'\n']),
             10..=99 => {
-                let (tens, units) = (count as u8 / 10, count as u8 % 10);
+                let tens = count as u8 / 10;
+                let units = count as u8 % 10;
                 self.buf.extend_from_slice(&[kind, b'0' + tens, b'0' + units, b'\r', b'\n']);
             }
             _ => self.number_line(kind, itoa::Buffer::new().format(count)),

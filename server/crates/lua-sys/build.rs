@@ -67,7 +67,8 @@ fn apply_patch(patch: &str, sources: &Path) -> Result<()> {
         let mut lines = change.lines();
         let file = sources.join(lines.next().ok_or("a change names its file")?);
         let side = |sign| lines.clone().filter_map(|line| line.strip_prefix(sign)).collect::<Vec<_>>().join("\n");
-        let (text, old) = (fs::read_to_string(&file)?, side("- "));
+        let text = fs::read_to_string(&file)?;
+        let old = side("- ");
         if old.is_empty() || !text.contains(&old) {
             return Err(format!("{} does not contain `{old}`", file.display()).into());
         }

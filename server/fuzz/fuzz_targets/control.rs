@@ -42,12 +42,14 @@ fn read<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) -> Op
 }
 
 fuzz_target!(|input: &[u8]| {
-    let (me, peer) = (member(1), member(2));
+    let me = member(1);
+    let peer = member(2);
     let members = [&me, &peer].map(|info| (info.identity.id, Member { info: info.clone(), health: Health::Alive }));
     let view = Arc::new(View { version: 1, members: members.into() });
     let settings = Settings { slots: SLOTS, ..Settings::default() };
     let mut coordinator = Coordinator::new(me.identity, settings, Box::new(BalancedPlacer), 1);
-    let (mut storage, mut now_ms) = (AcceptingStorage, 1_000_000);
+    let mut storage = AcceptingStorage;
+    let mut now_ms = 1_000_000;
     let io = &mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() };
     coordinator.claim_vacant(io, 0..SLOTS, rondache_cluster::coordinator::FirstClaimKind::First);
     coordinator.view_changed(&mut Io { now_ms, storage: &mut storage, out: &mut Vec::new() }, view);

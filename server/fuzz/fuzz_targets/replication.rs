@@ -20,7 +20,8 @@ const VERSION: u16 = 80;
 fuzz_target!(|input: &[u8]| {
     World::with(|world| {
         let mut applier = Applier::new(&world.replication, world.peer, 0, world.number());
-        let (slot, mut acks) = (slot_of(KEY_OF_PEER), Vec::new());
+        let slot = slot_of(KEY_OF_PEER);
+        let mut acks = Vec::new();
         // Use a higher epoch for each input, so that the replica starts the slot afresh.
         let mut at = SlotPosition { epoch: world.number(), seq: 0 };
         for (position, piece) in (1_u64..).zip(std::iter::once(&[0_u8][..]).chain(pieces(input))) {
@@ -36,7 +37,9 @@ fuzz_target!(|input: &[u8]| {
                 2 => {
                     let mut payload = [rest, &VERSION.to_le_bytes()].concat();
                     payload.extend_from_slice(&crc64::checksum(&payload).to_le_bytes());
-                    let (epoch, key, payload) = (at.epoch, KEY_OF_PEER, payload.as_slice());
+                    let epoch = at.epoch;
+                    let key = KEY_OF_PEER;
+                    let payload = payload.as_slice();
                     let entry = KeyRecord { slot, epoch, db: 0, deadline_ms: None, access: 0, key, payload };
                     put_key_record(&mut frame, &entry);
                 }

@@ -13,7 +13,8 @@ const LIMITS: ReplyLimits =
 
 fn decode(stream: &[u8], piece_len: usize, limits: ReplyLimits) -> (Vec<Value>, Option<DecodeError>) {
     let mut decoder = ReplyDecoder::new(limits);
-    let (mut buf, mut values) = (Vec::new(), Vec::new());
+    let mut buf = Vec::new();
+    let mut values = Vec::new();
     for piece in stream.chunks(piece_len.max(1)) {
         buf.extend_from_slice(piece);
         loop {

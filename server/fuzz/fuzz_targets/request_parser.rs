@@ -11,7 +11,9 @@ type Outcome = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
 fn parse(stream: &[u8], piece_len: usize) -> Outcome {
     let mut parser = RequestParser::new(LIMITS);
-    let (mut buf, mut args, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+    let mut buf = Vec::new();
+    let mut args = Vec::new();
+    let mut requests = Vec::new();
     for piece in stream.chunks(piece_len.max(1)) {
         buf.extend_from_slice(piece);
         let mut from = 0;

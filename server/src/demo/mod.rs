@@ -100,7 +100,8 @@ impl DemoCluster {
 
     fn welcome_text(&self) -> String {
         let ports = self.ports();
-        let (first, last) = (self.first_port, ports.last().copied().unwrap_or(self.first_port));
+        let first = self.first_port;
+        let last = ports.last().copied().unwrap_or(self.first_port);
         let node = if first == DEMO_PORT { String::new() } else { format!(" --node 127.0.0.1:{first}") };
         let lines = [
             (format!("redis-cli -p {first} SET greeting hello"), "write through one node"),

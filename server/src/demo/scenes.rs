@@ -102,7 +102,8 @@ impl DemoCluster {
     }
 
     fn measure_stampede(&self, title: &str, key: &str) -> Result<(), DemoError> {
-        let (origin, start) = (&SlowDatabase::default(), &Barrier::new(STAMPEDE_CLIENTS));
+        let origin = &SlowDatabase::default();
+        let start = &Barrier::new(STAMPEDE_CLIENTS);
         let clients: Vec<Client> =
             self.ports().into_iter().cycle().take(STAMPEDE_CLIENTS).map(connect).collect::<Result<_, _>>()?;
         let visit = |mut client: Client| {
@@ -117,7 +118,8 @@ impl DemoCluster {
             let visits: Vec<_> = clients.into_iter().map(|client| scope.spawn(move || visit(client))).collect();
             visits.into_iter().filter_map(|visit| visit.join().ok()).collect::<Result<_, _>>()
         })?;
-        let (queries, slowest) = (origin.queries.load(Relaxed), waits.into_iter().max().unwrap_or_default());
+        let queries = origin.queries.load(Relaxed);
+        let slowest = waits.into_iter().max().unwrap_or_default();
         let steps = (slowest.as_secs_f64() / QUERY_TIME.as_secs_f64() * ORIGIN_CONNECTIONS as f64) as usize;
         print_line(format_args!("  {title}\n    queries  {} {queries}", "█".repeat(queries)));
         print_line(format_args!(
@@ -177,7 +179,8 @@ impl DemoCluster {
             while !is_last {
                 is_last = is_over.load(Relaxed);
                 for key in &keys {
-                    let (began, reply) = (Instant::now(), client.query(&["GET", key]));
+                    let began = Instant::now();
+                    let reply = client.query(&["GET", key]);
                     tally.slowest = tally.slowest.max(began.elapsed());
                     tally.reads += 1;
                     tally.errors += u64::from(reply.is_err());
@@ -204,7 +207,8 @@ impl DemoCluster {
     /// Stores two families of values with one TTL, of which one gets jitter. Then reads them all once a second, and draws
     /// the misses.
     pub(super) fn play_avalanche_scene(&self) -> Result<(), DemoError> {
-        let (mut client, ttl) = (self.client()?, PRICE_TTL_S.to_string());
+        let mut client = self.client()?;
+        let ttl = PRICE_TTL_S.to_string();
         let rule = format!("SHIELD SET spread: LEASE 0 JITTER {PRICE_JITTER_PERCENT}");
         client.query(&Vec::from_iter(rule.split(' ')))?;
         print_line(format_args!(
@@ -216,7 +220,8 @@ impl DemoCluster {
         let families =
             ["exact", "spread"].map(|name| Vec::from_iter((0..VALUES_PER_SCENE).map(|id| format!("{name}:{id}"))));
         client.query_all(families.iter().flatten().map(|key| ["SET", key, "9.90", "EX", &ttl]))?;
-        let (began, mut peaks) = (Instant::now(), [0; 2]);
+        let began = Instant::now();
+        let mut peaks = [0; 2];
         for second in 1..=PRICE_TTL_S + 1 {
             thread::sleep(Duration::from_secs(second).saturating_sub(began.elapsed()));
             let mut line = format!("  {second:>2} s  ");

@@ -28,7 +28,8 @@ fn connect_with_acl_rules(node: &NodeProcess, rules: &str) -> Connection {
 #[test]
 fn users_may_do_what_their_rules_say() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    let mut admin = node.connect_raw();
+    let mut app = node.connect_raw();
     admin.assert_reply("ACL SETUSER app on >secret ~cache:* %R~user:* &news db=0 +@read +set +select +publish", "+OK|");
     app.assert_reply("AUTH app secret|SET cache:1 v|GET cache:1|GET user:1", "+OK|+OK|$1|v|$-1|");
     app.assert_reply("SET user:1 v|GET other", &KEY_DENIED_REPLY.repeat(2));
@@ -41,7 +42,8 @@ fn users_may_do_what_their_rules_say() {
 #[test]
 fn changes_apply_to_open_connections_at_once() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    let mut admin = node.connect_raw();
+    let mut app = node.connect_raw();
     admin.assert_reply("ACL SETUSER app on nopass ~* +@all", "+OK|");
     app.assert_reply("AUTH app x|SET k v", "+OK|+OK|");
     admin.assert_reply("ACL SETUSER app -set", "+OK|");
@@ -57,7 +59,8 @@ fn changes_apply_to_open_connections_at_once() {
 #[test]
 fn user_that_deletes_itself_gets_the_reply() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    let mut admin = node.connect_raw();
+    let mut app = node.connect_raw();
     admin.assert_reply("ACL SETUSER app on nopass +acl", "+OK|");
     app.assert_reply("AUTH app x|ACL WHOAMI", "+OK|$3|app|");
     app.assert_reply("ACL DELUSER app", ":1|");
@@ -70,7 +73,8 @@ fn subscribers_without_permission_are_closed() {
     let mut admin = node.connect_raw();
     for subscribe in ["SUBSCRIBE news", "SSUBSCRIBE news", "PSUBSCRIBE news"] {
         admin.assert_reply("ACL SETUSER app on nopass +@all &news", "+OK|");
-        let (mut app, mut other) = (node.connect_raw(), node.connect_raw());
+        let mut app = node.connect_raw();
+        let mut other = node.connect_raw();
         for wire in [&mut app, &mut other] {
             wire.assert_reply("AUTH app x", "+OK|");
         }
@@ -101,7 +105,8 @@ fn blocked_command_ends_when_it_is_denied() {
 #[test]
 fn transaction_is_checked_again_if_users_have_changed() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    let mut admin = node.connect_raw();
+    let mut app = node.connect_raw();
     admin.assert_reply("ACL SETUSER app on nopass +@all ~a db=0,1", "+OK|");
     app.assert_reply(
         "AUTH app x|MULTI|SET a 1|SET b 1|EXEC",
@@ -209,7 +214,8 @@ fn denied_calls_and_failed_logins_are_logged() {
 #[test]
 fn guessing_passwords_becomes_slow() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut wire = node.connect_raw();
+    let mut other = node.connect_raw();
     other.assert_reply("CONFIG SET requirepass secret", "+OK|");
     wire.assert_reply(&["AUTH wrong"; 10].join("|"), &WRONG_PASSWORD_REPLY.repeat(10));
     let began = Instant::now();
@@ -229,7 +235,8 @@ fn acl_file_holds_the_users() {
     let path = path.to_str().unwrap();
     fs::write(path, "user default on >hush ~* &* +@all\nuser app on nopass +ping\n").unwrap();
     let node = NodeProcess::start_standalone(&["--aclfile", path]);
-    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    let mut admin = node.connect_raw();
+    let mut app = node.connect_raw();
     admin.assert_reply(
         "PING|AUTH hush|ACL SETUSER new on nopass +echo|ACL SAVE",
         "-NOAUTH Authentication required.|+OK|+OK|+OK|",
@@ -268,7 +275,8 @@ fn audit_log_lists_what_concerns_security() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
     let node = NodeProcess::start_standalone(&["--audit-log", path.to_str().unwrap()]);
-    let (mut admin, mut app) = (node.connect_raw(), node.connect_raw());
+    let mut admin = node.connect_raw();
+    let mut app = node.connect_raw();
     admin.assert_reply(
         "ACL SETUSER app on >secret ~a +get|CONFIG SET requirepass hush|FLUSHALL|PING",
         "+OK|+OK|+OK|+PONG|",

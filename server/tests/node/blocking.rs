@@ -65,7 +65,8 @@ fn requests_after_a_blocked_one_run_after_it() {
 #[test]
 fn transaction_never_blocks_and_serves_waiting_clients_at_its_end() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut waiting) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut waiting = node.connect();
     send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["MULTI", "RPUSH l a", "DEL l", "BLPOP l 0", "RPUSH l b"] {
         call::<Value>(&mut client, line);
@@ -78,7 +79,8 @@ fn transaction_never_blocks_and_serves_waiting_clients_at_its_end() {
 #[test]
 fn value_of_another_type_does_not_end_the_wait() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut waiting) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut waiting = node.connect();
     send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["SET l text", "DEL l", "ZADD l 1 m", "DEL l", "SADD l m", "DEL l"] {
         call::<Value>(&mut client, line);
@@ -91,7 +93,8 @@ fn value_of_another_type_does_not_end_the_wait() {
 #[test]
 fn a_destination_of_another_type_is_an_error_that_keeps_the_element() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut waiting) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut waiting = node.connect();
     call::<()>(&mut client, "SET s text");
     send_and_wait_until_blocked(&node, &mut waiting, "BRPOPLPUSH l s 0", 0);
     call::<i64>(&mut client, "RPUSH l x");
@@ -102,7 +105,9 @@ fn a_destination_of_another_type_is_an_error_that_keeps_the_element() {
 #[test]
 fn element_passes_through_a_chain_of_blocked_moves() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut first, mut second, mut last) = (node.connect(), node.connect(), node.connect());
+    let mut first = node.connect();
+    let mut second = node.connect();
+    let mut last = node.connect();
     send_and_wait_until_blocked(&node, &mut last, "BLPOP c 0", 0);
     send_and_wait_until_blocked(&node, &mut second, "BLMOVE b c LEFT LEFT 0", 1);
     send_and_wait_until_blocked(&node, &mut first, "BRPOPLPUSH a b 0", 2);
@@ -115,7 +120,8 @@ fn element_passes_through_a_chain_of_blocked_moves() {
 #[test]
 fn rename_and_swapdb_serve_waiting_clients() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut waiting) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut waiting = node.connect();
     send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     call::<i64>(&mut client, "RPUSH other x");
     call::<()>(&mut client, "RENAME other l");
@@ -143,7 +149,8 @@ fn disconnected_client_gets_no_element() {
 #[test]
 fn client_unblock_ends_a_wait_as_a_timeout_or_an_error() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut waiting) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut waiting = node.connect();
     let id: i64 = call(&mut waiting, "CLIENT ID");
     send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     assert_eq!(call::<i64>(&mut client, &format!("CLIENT UNBLOCK {id}")), 1);
@@ -157,7 +164,8 @@ fn client_unblock_ends_a_wait_as_a_timeout_or_an_error() {
 #[test]
 fn client_unblock_works_inside_a_transaction_on_the_same_key() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut waiting) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut waiting = node.connect();
     let id: i64 = call(&mut waiting, "CLIENT ID");
     send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     for line in ["MULTI", "LLEN l", &format!("CLIENT UNBLOCK {id}")] {
@@ -212,7 +220,8 @@ fn invalid_timeouts_are_refused() {
 /// Returns a client that is blocked in BLPOP, and whose next request, `ECHO 1`, is already in the node's input buffer.
 /// A large unread reply delays the BLPOP until the node has received the ECHO.
 fn blocked_client_with_buffered_echo(node: &mut NodeProcess) -> Wire {
-    let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut wire = node.connect_raw();
+    let mut other = node.connect_raw();
     other.query(&["SET", "big", &"v".repeat(16 << 20)]);
     wire.send("GET big|BLPOP jobs 0");
     wire.transport().peek(&mut [0]).expect("the start of the reply");

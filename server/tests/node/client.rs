@@ -45,7 +45,8 @@ fn killed_client_is_unregistered() {
 #[test]
 fn client_pause_delays_writes_only() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut writer, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut writer = node.connect_raw();
+    let mut other = node.connect_raw();
     other.assert_reply("CLIENT PAUSE 100000 WRITE", "+OK|");
     writer.assert_reply("GET k", "$-1|");
     writer.send("SET k v|GET k");
@@ -64,7 +65,8 @@ fn a_pause_ends_by_itself() {
 #[test]
 fn monitor_shows_commands_without_secrets() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut monitor, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut monitor = node.connect_raw();
+    let mut other = node.connect_raw();
     monitor.assert_reply("MONITOR", "+OK|");
     other.assert_reply("SET k v|CONFIG GET port|MULTI|GET k|EXEC", "+OK|*2|$4|port|$");
     other.read_until("*1|$1|v|");
@@ -80,7 +82,8 @@ fn monitor_shows_commands_without_secrets() {
 #[test]
 fn reset_ends_monitor() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut monitor, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut monitor = node.connect_raw();
+    let mut other = node.connect_raw();
     monitor.assert_reply("MONITOR|RESET|PING|GET k", "+OK|+RESET|+PONG|$-1|");
     for _ in 0..50 {
         monitor.assert_reply("MONITOR", "+OK|");
@@ -116,7 +119,8 @@ fn reset_restores_the_initial_state() {
 #[test]
 fn idle_clients_are_closed_except_subscribers() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut idle, mut listener) = (node.connect_raw(), node.connect_raw());
+    let mut idle = node.connect_raw();
+    let mut listener = node.connect_raw();
     listener.assert_reply("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
     idle.assert_reply("CONFIG SET timeout 1", "+OK|");
     idle.skip_until_closed();
@@ -137,7 +141,8 @@ fn clients_beyond_maxclients_are_refused() {
 #[test]
 fn a_client_that_never_reads_its_replies_stops_being_served() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut greedy, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut greedy = node.connect_raw();
+    let mut other = node.connect_raw();
     let value = "x".repeat(60 * 1024);
     other.assert_reply(&format!("SET k {value}"), "+OK|");
     // A gigabyte of replies to some kilobytes of requests.
@@ -197,7 +202,8 @@ fn pause_of_writes_lets_scripts_without_writes_run() {
 #[test]
 fn client_that_writes_while_its_replies_wait_is_not_idle() {
     let mut node = NodeProcess::start_standalone(&[]);
-    let (mut wire, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut wire = node.connect_raw();
+    let mut other = node.connect_raw();
     let list = format!("CLIENT LIST ID {}", wire.query_text("CLIENT ID"));
     other.query(&["SET", "big", &"v".repeat(16 << 20)]);
     wire.send("GET big");

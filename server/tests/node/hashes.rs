@@ -72,7 +72,8 @@ fn invalid_field_deadlines_are_refused() {
 #[test]
 fn fields_expire_without_an_access_and_publish_an_event() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut listener) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut listener = node.connect();
     call::<()>(&mut client, "CONFIG SET notify-keyspace-events Khg");
     let mut listening = listener.as_pubsub();
     listening.subscribe("__keyspace@0__:h").expect("a subscription");

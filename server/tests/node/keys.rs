@@ -231,7 +231,8 @@ fn a_watched_key_that_had_expired_before_does_not_abort_the_transaction() {
 #[test]
 fn a_hundred_thousand_keys_are_watched_at_once() {
     let node = NodeProcess::start_standalone(&[]);
-    let (connection, other) = (&mut node.connect(), &mut node.connect());
+    let connection = &mut node.connect();
+    let other = &mut node.connect();
     let keys: Vec<String> = (0..100_000).map(|number| format!("k:{number}")).collect();
     redis::cmd("WATCH").arg(&keys).exec(connection).unwrap();
     call::<()>(other, "SET k:77777 v");

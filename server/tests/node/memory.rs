@@ -244,7 +244,8 @@ fn clients_with_the_largest_buffers_are_closed_beyond_maxmemory_clients() {
 #[ignore = ".ci/ignored heavy"]
 fn large_collection_is_freed_in_the_background() {
     let node = node_without_tcache(&[]);
-    let (mut connection, mut wire) = (node.connect(), node.connect_raw());
+    let mut connection = node.connect();
+    let mut wire = node.connect_raw();
     for (removal, count) in ["UNLINK set", "PEXPIRE set 1", "FLUSHALL ASYNC", "SET set v"].into_iter().zip(1..) {
         pipeline_for_each_key(&mut connection, 0..50_000, |member| redis::cmd("SADD").arg("set").arg(member).clone());
         wire.query_line(removal);

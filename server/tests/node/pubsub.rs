@@ -5,7 +5,8 @@ use rondache_test_kit::{process::NodeProcess, wire::Wire};
 #[test]
 fn message_reaches_subscribers_of_channel_and_patterns() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut listener, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut listener = node.connect_raw();
+    let mut other = node.connect_raw();
     listener.assert_reply("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
     listener.assert_reply("PSUBSCRIBE n*", "*3|$10|psubscribe|$2|n*|:2|");
     other.assert_reply("PUBLISH news hi", ":2|");
@@ -17,7 +18,8 @@ fn message_reaches_subscribers_of_channel_and_patterns() {
 #[test]
 fn shard_channels_are_separate_from_plain_ones() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut listener, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut listener = node.connect_raw();
+    let mut other = node.connect_raw();
     listener.assert_reply("SSUBSCRIBE news", "*3|$10|ssubscribe|$4|news|:1|");
     other.assert_reply("PUBLISH news no", ":0|");
     other.assert_reply("SPUBLISH news yes", ":1|");
@@ -49,7 +51,8 @@ fn message_to_the_publisher_follows_the_reply() {
 #[test]
 fn no_message_follows_the_confirmation_of_unsubscribe() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut listener, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut listener = node.connect_raw();
+    let mut other = node.connect_raw();
     listener.assert_reply("SUBSCRIBE a b", "*3|$9|subscribe|$1|a|:1|*3|$9|subscribe|$1|b|:2|");
     listener.assert_reply("UNSUBSCRIBE a", "*3|$11|unsubscribe|$1|a|:1|");
     other.assert_reply("PUBLISH a lost", ":0|");
@@ -61,7 +64,8 @@ fn no_message_follows_the_confirmation_of_unsubscribe() {
 #[test]
 fn client_reply_off_does_not_suppress_messages() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut listener, mut other) = (Wire::connect_resp3(node.addr()).0, node.connect_raw());
+    let mut listener = Wire::connect_resp3(node.addr()).0;
+    let mut other = node.connect_raw();
     listener.assert_reply("CLIENT REPLY OFF|PING|SUBSCRIBE a", ">3|$9|subscribe|$1|a|:1|");
     other.assert_reply("PUBLISH a x", ":1|");
     listener.expect(">3|$7|message|$1|a|$1|x|");
@@ -71,7 +75,8 @@ fn client_reply_off_does_not_suppress_messages() {
 #[test]
 fn keyspace_events_are_published_if_enabled() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut listener, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut listener = node.connect_raw();
+    let mut other = node.connect_raw();
     listener.assert_reply("PSUBSCRIBE __key*", "*3|$10|psubscribe|$6|__key*|:1|");
     other.assert_reply("SET k v", "+OK|");
     other.assert_reply("CONFIG SET notify-keyspace-events KEg", "+OK|");
@@ -83,7 +88,8 @@ fn keyspace_events_are_published_if_enabled() {
 #[test]
 fn subscriber_that_does_not_read_is_closed() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut slow, mut other) = (node.connect_raw(), node.connect_raw());
+    let mut slow = node.connect_raw();
+    let mut other = node.connect_raw();
     other.assert_reply("CONFIG SET client-output-buffer-limit \"pubsub 2mb 0 0\"", "+OK|");
     slow.assert_reply("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
     let message = "x".repeat(32 * 1024);
@@ -111,7 +117,8 @@ fn total_output_buffer_bytes(wire: &mut Wire) -> usize {
 #[test]
 fn no_message_follows_the_end_of_a_slow_subscription() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut slow, mut publisher) = (node.connect_raw(), node.connect_raw());
+    let mut slow = node.connect_raw();
+    let mut publisher = node.connect_raw();
     slow.query(&["SUBSCRIBE", "c"]);
     (0..200).for_each(|_| drop(publisher.query(&["PUBLISH", "c", &"m".repeat(100_000)])));
     slow.send("UNSUBSCRIBE");
@@ -122,7 +129,8 @@ fn no_message_follows_the_end_of_a_slow_subscription() {
 #[test]
 fn queued_messages_precede_a_transaction_that_ends_their_subscription() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut slow, mut publisher) = (Wire::connect_resp3(node.addr()).0, node.connect_raw());
+    let mut slow = Wire::connect_resp3(node.addr()).0;
+    let mut publisher = node.connect_raw();
     for (commands, reply) in [("UNSUBSCRIBE", "*1|"), ("PING|UNSUBSCRIBE", "*2|+PONG|")] {
         slow.assert_reply("SUBSCRIBE c", ">3|$9|subscribe|$1|c|:1|");
         slow.assert_reply("MULTI", "+OK|");

@@ -45,7 +45,9 @@ fn scan_returns_all_members_that_stay() {
     for member in 0..1000 {
         call::<i64>(&mut client, &format!("SADD s stays-{member} goes-{member}"));
     }
-    let (mut cursor, mut met, mut step) = (0_u64, HashSet::new(), 0);
+    let mut cursor = 0_u64;
+    let mut met = HashSet::new();
+    let mut step = 0;
     loop {
         let (next, members): (u64, Vec<String>) = call(&mut client, &format!("SSCAN s {cursor} COUNT 20"));
         met.extend(members);

@@ -30,7 +30,8 @@ fn start_node_with_shield_rule(options: &str) -> (NodeProcess, Connection) {
 /// number of these loads, and checks that all others got `value`.
 fn count_loads_of_concurrent_gets(node: &NodeProcess, key: &str, value: &str) -> usize {
     const CLIENTS: usize = 50;
-    let (loads, start) = (AtomicUsize::new(0), Barrier::new(CLIENTS));
+    let loads = AtomicUsize::new(0);
+    let start = Barrier::new(CLIENTS);
     thread::scope(|scope| {
         for _ in 0..CLIENTS {
             scope.spawn(|| {
@@ -65,7 +66,8 @@ fn deleted_hot_key_is_loaded_once() {
     call::<i64>(&mut client, "DEL page:1");
     assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 1);
     // Poll until `clients_waiting` is 0: a client still counts for a moment after its reply was sent.
-    let (none, began) = ([Value::BulkString(b"clients_waiting".to_vec()), Value::Int(0)], Instant::now());
+    let none = [Value::BulkString(b"clients_waiting".to_vec()), Value::Int(0)];
+    let began = Instant::now();
     while !call::<Vec<Value>>(&mut client, "SHIELD STATS page:").windows(2).any(|pair| pair == none) {
         assert!(began.elapsed() < Duration::from_secs(10), "clients still count as waiting");
     }
@@ -153,7 +155,8 @@ fn lease_that_brings_nothing_passes_on() {
     let (node, mut client) = start_node_with_shield_rule("EARLY 10s LEASE 50ms");
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "EXPIRE page:1 9");
-    let (mut first, mut second) = (node.connect(), node.connect());
+    let mut first = node.connect();
+    let mut second = node.connect();
     let began = Instant::now();
     assert_eq!(call::<Value>(&mut first, "GET page:1"), Value::Nil);
     while call::<Option<String>>(&mut second, "GET page:1").is_some() {}
@@ -173,7 +176,8 @@ fn start_node_at_load_limit() -> (NodeProcess, Connection, String) {
 #[test]
 fn limit_on_loads_lets_keys_wait_for_their_turn() {
     let (node, mut client, fill) = start_node_at_load_limit();
-    let (mut second, mut third) = (node.connect(), node.connect());
+    let mut second = node.connect();
+    let mut third = node.connect();
     send_and_wait_until_blocked(&node, &mut second, "GET page:2", 0);
     send_and_wait_until_blocked(&node, &mut third, "GET page:3", 1);
     call::<()>(&mut client, &fill);
@@ -385,7 +389,8 @@ fn client_that_deletes_what_it_finds_expired_serves_those_that_wait() {
 #[test]
 fn restore_of_a_missing_key_makes_its_token_void() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut wire) = (node.connect(), node.connect_raw());
+    let mut client = node.connect();
+    let mut wire = node.connect_raw();
     wire.assert_reply("SET source new", "+OK|");
     let dump: Vec<u8> = redis::cmd("DUMP").arg("source").query(&mut client).unwrap();
     wire.send("FETCH k|PING");

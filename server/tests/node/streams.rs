@@ -86,7 +86,8 @@ fn new_entry_reaches_all_waiting_readers() {
 #[test]
 fn waiting_reader_gets_all_entries_of_a_transaction() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut reader) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut reader = node.connect();
     send_and_wait_until_blocked(&node, &mut reader, "XREAD BLOCK 0 STREAMS s $", 0);
     for line in ["MULTI", "XADD s 1 f a", "XADD s 2 f b", "EXEC"] {
         call::<Value>(&mut client, line);
@@ -98,7 +99,8 @@ fn waiting_reader_gets_all_entries_of_a_transaction() {
 #[test]
 fn reader_waits_on_if_entries_are_gone_again() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut reader) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut reader = node.connect();
     send_and_wait_until_blocked(&node, &mut reader, "XREAD BLOCK 0 STREAMS s $", 0);
     for line in ["MULTI", "XADD s 1 f v", "DEL s", "RPUSH s a", "EXEC", "DEL s"] {
         call::<Value>(&mut client, line);
@@ -135,7 +137,8 @@ fn waiting_consumers_get_one_entry_each_in_order_of_arrival() {
 #[test]
 fn waiting_consumer_gets_an_error_if_its_group_is_gone() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut consumer) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut consumer = node.connect();
     for (end, error) in [
         ("XGROUP DESTROY s g", "NOGROUP"),
         ("DEL s", "NOGROUP"),
@@ -237,7 +240,8 @@ fn lag_counts_the_entries_that_a_group_has_not_read() {
 #[test]
 fn events_are_those_of_valkey() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut client, mut listener) = (node.connect(), node.connect());
+    let mut client = node.connect();
+    let mut listener = node.connect();
     call::<()>(&mut client, "CONFIG SET notify-keyspace-events Et");
     let mut events = listener.as_pubsub();
     events.psubscribe("__keyevent@0__:*").unwrap();
@@ -281,7 +285,8 @@ fn scan_finds_streams_by_their_type() {
     let mut client = node.connect();
     call::<String>(&mut client, "XADD s 1 f v");
     call::<()>(&mut client, "SET text v");
-    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    let mut cursor = "0".to_owned();
+    let mut found = Vec::new();
     loop {
         let keys: Vec<String>;
         (cursor, keys) = call(&mut client, &format!("SCAN {cursor} TYPE stream COUNT 1000"));

@@ -280,7 +280,8 @@ fn increx_returns_the_value_and_the_applied_increment() {
 #[test]
 fn deadline_in_the_past_counts_as_an_expiry() {
     let node = NodeProcess::start_standalone(&["--notify-keyspace-events", "Kgx"]);
-    let (mut client, mut listener) = (node.connect(), node.connect_raw());
+    let mut client = node.connect();
+    let mut listener = node.connect_raw();
     listener.assert_reply("SUBSCRIBE __keyspace@0__:k", "*3|$9|subscribe|$16|__keyspace@0__:k|:1|");
     for line in ["EXPIRE k -1", "GETEX k EXAT 1", "SET k w PXAT 1"] {
         call::<()>(&mut client, "SET k v");

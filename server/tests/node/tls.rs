@@ -277,7 +277,8 @@ fn cluster_clients_get_the_ports_of_their_kind() {
 #[test]
 fn client_can_kill_the_script_that_blocks_its_thread() {
     let secured = TlsNode::start(&["--tls-auth-clients", "no", "--threads", "1", "--busy-reply-threshold", "50"]);
-    let (mut busy, mut other) = (secured.connect(), secured.connect());
+    let mut busy = secured.connect();
+    let mut other = secured.connect();
     assert_eq!((busy.query_line("PING"), other.query_line("PING")), ("+PONG".to_owned(), "+PONG".to_owned()));
     busy.send_bytes(b"*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n");
     // Repeat until the script is running. Earlier commands get their normal replies.
@@ -289,7 +290,8 @@ fn client_can_kill_the_script_that_blocks_its_thread() {
 #[test]
 fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
     let secured = TlsNode::start(&["--tls-auth-clients", "no", "--threads", "1"]);
-    let (mut loader, mut reader) = (secured.connect(), secured.connect());
+    let mut loader = secured.connect();
+    let mut reader = secured.connect();
     assert_eq!(loader.query_line("SHIELD SET page: WAIT 30s"), "+OK");
     assert_eq!((loader.query_line("GET page:1"), reader.query_line("PING")), ("$-1".to_owned(), "+PONG".to_owned()));
     // Send the GET and TLS's `close_notify` in one write, and leave the TCP connection open.
@@ -337,7 +339,8 @@ fn certificate_logs_in_the_user_that_it_names() {
 #[test]
 fn password_that_is_set_during_a_handshake_applies_to_its_client() {
     let secured = start_without_client_auth();
-    let (mut admin, mut waiting) = (secured.node.connect(), secured.connect());
+    let mut admin = secured.node.connect();
+    let mut waiting = secured.connect();
     let mut hello = Vec::new();
     waiting.transport().conn.write_tls(&mut hello).unwrap();
     waiting.transport().sock.write_all(&hello).unwrap();
@@ -407,7 +410,8 @@ fn encrypted_key_needs_its_password() {
 #[test]
 fn tools_verify_the_node_and_log_in() {
     let secured = TlsNode::start(&["--user", "default off", "--user", "operator on >hush +@all"]);
-    let (own, foreign) = (&secured.certificates, Certificates::new());
+    let own = &secured.certificates;
+    let foreign = Certificates::new();
     let run = |tool: &str, authority: &Certificates, name: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rondache"));
         command.args([tool, "--node", &format!("127.0.0.1:{}", secured.tls_port()), "--tls", "--sni", name]);
@@ -443,7 +447,8 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
     assert_eq!(wire.query_line("PING"), "+PONG");
     // Send only the ClientHello of each handshake. That is cheap for the test, but makes the node do its expensive part
     // of the handshake.
-    let (mut hello, port) = (Vec::new(), secured.tls_port());
+    let mut hello = Vec::new();
+    let port = secured.tls_port();
     secured.connect().transport().conn.write_tls(&mut hello).unwrap();
     let flood = std::thread::spawn(move || {
         let begin = |_| {

@@ -59,7 +59,8 @@ fn cluster_slots_lists_the_redirect_port() {
 #[test]
 fn only_the_redirect_port_has_the_rules_of_redis_cluster() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut main, mut redirecting) = (node.connect(), connect_to_redirect_port(&node));
+    let mut main = node.connect();
+    let mut redirecting = connect_to_redirect_port(&node);
     assert_eq!(command_from_line("MSET a 1 b 2").query(&mut main), Ok("OK".to_owned()));
     let refused = command_from_line("MGET a b").query::<Vec<String>>(&mut redirecting).unwrap_err();
     assert_eq!(refused.code(), Some("CROSSSLOT"));

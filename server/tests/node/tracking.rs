@@ -13,7 +13,8 @@ fn connect_with_tracking(node: &NodeProcess, options: &str) -> Wire {
 #[test]
 fn change_of_a_read_key_is_sent_once() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut reader, mut writer) = (connect_with_tracking(&node, ""), node.connect_raw());
+    let mut reader = connect_with_tracking(&node, "");
+    let mut writer = node.connect_raw();
     reader.assert_reply("GET k", "_|");
     writer.assert_reply("SET k 1|SET k 2|SET other 1", "+OK|+OK|+OK|");
     reader.expect(INVALIDATION_PUSH_FOR_K);
@@ -37,7 +38,8 @@ fn own_change_is_sent_after_the_reply_unless_noloop() {
 #[test]
 fn broadcast_mode_sends_one_message_per_command() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut listener, mut writer) = (connect_with_tracking(&node, "BCAST PREFIX a"), node.connect_raw());
+    let mut listener = connect_with_tracking(&node, "BCAST PREFIX a");
+    let mut writer = node.connect_raw();
     writer.assert_reply("MSET a1 1 b1 1|PING", "+OK|+PONG|");
     listener.expect(">2|$10|invalidate|*1|$2|a1|");
     writer.assert_reply("MSET a1 2 b2 2 a2 2", "+OK|");
@@ -49,7 +51,9 @@ fn broadcast_mode_sends_one_message_per_command() {
 #[test]
 fn resp2_client_gets_invalidations_through_another_connection() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut listener, mut reader, mut writer) = (node.connect_raw(), node.connect_raw(), node.connect_raw());
+    let mut listener = node.connect_raw();
+    let mut reader = node.connect_raw();
+    let mut writer = node.connect_raw();
     listener.send("CLIENT ID");
     let id = listener.read_until("|");
     let id = id.trim_matches([':', '|']);
@@ -75,7 +79,8 @@ fn end_of_the_redirect_connection_is_reported() {
 #[test]
 fn optin_records_only_selected_keys() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut reader, mut writer) = (connect_with_tracking(&node, "OPTIN"), node.connect_raw());
+    let mut reader = connect_with_tracking(&node, "OPTIN");
+    let mut writer = node.connect_raw();
     reader.assert_reply("GET other|CLIENT CACHING YES|GET k|GET another", "_|+OK|_|_|");
     writer.assert_reply("MSET other 1 another 1 k 1", "+OK|");
     reader.expect(INVALIDATION_PUSH_FOR_K);
@@ -85,7 +90,8 @@ fn optin_records_only_selected_keys() {
 #[test]
 fn flush_invalidates_everything() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut reader, mut writer) = (connect_with_tracking(&node, ""), node.connect_raw());
+    let mut reader = connect_with_tracking(&node, "");
+    let mut writer = node.connect_raw();
     reader.assert_reply("GET k", "_|");
     writer.assert_reply("FLUSHALL", "+OK|");
     reader.expect(">2|$10|invalidate|_|");
@@ -94,7 +100,8 @@ fn flush_invalidates_everything() {
 #[test]
 fn keys_beyond_the_limit_are_invalidated() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut reader, mut other) = (connect_with_tracking(&node, ""), node.connect_raw());
+    let mut reader = connect_with_tracking(&node, "");
+    let mut other = node.connect_raw();
     other.assert_reply("CONFIG SET tracking-table-max-keys 2", "+OK|");
     reader.assert_reply("GET a|GET b|PING", "_|_|+PONG|");
     reader.send("GET c");
@@ -112,7 +119,8 @@ fn expiry_is_sent_even_to_the_client_that_caused_it() {
 #[test]
 fn invalidation_precedes_the_reply_that_a_later_push_causes() {
     let node = NodeProcess::start_standalone(&["--threads", "1"]);
-    let (mut reader, mut writer) = (connect_with_tracking(&node, ""), node.connect_raw());
+    let mut reader = connect_with_tracking(&node, "");
+    let mut writer = node.connect_raw();
     reader.assert_reply("GET k|BLPOP q 0", "_|");
     writer.assert_reply("SET k 1|RPUSH q job", "+OK|:1|");
     reader.expect(&format!("{INVALIDATION_PUSH_FOR_K}*2|$1|q|$3|job|"));
@@ -121,7 +129,8 @@ fn invalidation_precedes_the_reply_that_a_later_push_causes() {
 #[test]
 fn reply_follows_all_earlier_invalidations() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut reader, mut writer) = (connect_with_tracking(&node, ""), node.connect_raw());
+    let mut reader = connect_with_tracking(&node, "");
+    let mut writer = node.connect_raw();
     // The invalidations are longer than the buffers of the sockets.
     let keys = Vec::from_iter((0..400).map(|number| format!("{number:04}").repeat(8000)));
     for key in &keys {

@@ -140,7 +140,8 @@ fn pops_remove_from_the_right_end() {
 #[test]
 fn a_blocked_pop_gets_the_member_that_another_client_adds() {
     let node = NodeProcess::start_standalone(&[]);
-    let (mut waiting, mut adding) = (node.connect(), node.connect());
+    let mut waiting = node.connect();
+    let mut adding = node.connect();
     let waiter = std::thread::spawn(move || call_for_strings(&mut waiting, "BZPOPMAX z 20"));
     // Repeat ZADD until BZPOPMAX returns. If BZPOPMAX arrives after a ZADD, it pops the member without blocking.
     let deadline = Instant::now() + Duration::from_secs(10);
@@ -160,7 +161,8 @@ fn a_scan_visits_every_member_of_a_large_set() {
         added.arg(number).arg(format!("member:{number}"));
     }
     assert_eq!(added.query::<i64>(&mut connection).unwrap(), 1000);
-    let (mut cursor, mut seen) = (0, std::collections::BTreeSet::new());
+    let mut cursor = 0;
+    let mut seen = std::collections::BTreeSet::new();
     loop {
         let (next, page): (u64, Vec<(String, f64)>) =
             call(&mut connection, &format!("ZSCAN z {cursor} COUNT 100 MATCH member:*"));

@@ -7,7 +7,8 @@ use super::{formed::FormedCluster, support::Cluster};
 #[test]
 fn every_key_is_written_and_read_through_every_node() {
     let cluster = Cluster::start(2);
-    let (mut first, mut second) = (cluster.connect(0), cluster.connect(1));
+    let mut first = cluster.connect(0);
+    let mut second = cluster.connect(1);
     for number in 0..50 {
         let key = format!("k{number}");
         first.assert_reply(&format!("SET {key} {number}"), "+OK\r\n");
@@ -143,11 +144,13 @@ fn other_members_learn_a_new_zone() {
 #[test]
 fn merged_reads_see_their_own_writes_and_are_counted() {
     let cluster = Cluster::start(2);
-    let (mut client, key) = (cluster.connect(0), cluster.key_owned_by(1, 0));
+    let mut client = cluster.connect(0);
+    let key = cluster.key_owned_by(1, 0);
     let get = format!("GET {key}");
     for value in 0..10 {
         client.send_all(&[&format!("SET {key} {value}"), &get, &get, &get, &format!("INCR {key}"), &get, "PING"]);
-        let (old, next) = (format!("$1\r\n{value}\r\n").repeat(3), (value + 1).to_string());
+        let old = format!("$1\r\n{value}\r\n").repeat(3);
+        let next = (value + 1).to_string();
         client.expect(&format!("+OK\r\n{old}:{next}\r\n${}\r\n{next}\r\n+PONG\r\n", next.len()));
     }
     let count = |at, field: &str| {

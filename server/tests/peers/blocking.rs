@@ -9,7 +9,8 @@ use super::support::Cluster;
 fn client_is_blocked_at_the_owner_and_served_by_any_push() {
     let cluster = Cluster::start(2);
     for at in 0..2 {
-        let (mut waits, mut pushes) = (cluster.connect(at), cluster.connect(1 - at));
+        let mut waits = cluster.connect(at);
+        let mut pushes = cluster.connect(1 - at);
         waits.send_all(&["BLPOP {b}list 0", "PING"]);
         pushes.assert_reply("RPUSH {b}list v", ":1\r\n");
         waits.expect("*2\r\n$7\r\n{b}list\r\n$1\r\nv\r\n+PONG\r\n");
@@ -28,7 +29,8 @@ fn wait_at_another_node_ends_at_its_timeout() {
 #[test]
 fn client_unblock_ends_a_wait_at_another_node() {
     let cluster = Cluster::start(2);
-    let (mut waits, mut says) = (cluster.connect(0), cluster.connect(0));
+    let mut waits = cluster.connect(0);
+    let mut says = cluster.connect(0);
     let id = waits.query_line("CLIENT ID");
     waits.send_all(&[&format!("BLPOP {} 0", cluster.key_owned_by(1, 0))]);
     while says.query_line(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
@@ -73,7 +75,8 @@ fn xread_with_dollar_blocks_at_the_owner_and_gets_only_new_entries() {
     let cluster = Cluster::start(2);
     for owner in 0..2 {
         let key = cluster.key_owned_by(owner, 5);
-        let (mut waits, mut adds) = (cluster.connect(0), cluster.connect(1));
+        let mut waits = cluster.connect(0);
+        let mut adds = cluster.connect(1);
         adds.assert_reply(&format!("XADD {key} 1 f old"), "$3\r\n1-0\r\n");
         waits.send_all(&[&format!("XREAD BLOCK 0 STREAMS {key} $")]);
         cluster.wait_for_blocked(owner);
@@ -131,7 +134,8 @@ fn consumer_waits_on_at_the_slots_next_owner() {
 #[test]
 fn pop_over_several_slots_takes_one_element_of_the_first_key_that_has_any() {
     let cluster = Cluster::start(3);
-    let (mut waits, mut other) = (cluster.connect(0), cluster.connect(0));
+    let mut waits = cluster.connect(0);
+    let mut other = cluster.connect(0);
     let popped = |key: &str| format!("*2\r\n$1\r\n{key}\r\n$1\r\nv\r\n");
     other.send_all(&["RPUSH b v", "RPUSH c v"]);
     other.expect(":1\r\n:1\r\n");
@@ -149,8 +153,11 @@ fn pop_over_several_slots_takes_one_element_of_the_first_key_that_has_any() {
 #[test]
 fn client_that_ends_before_its_earlier_replies_are_sent_pops_nothing() {
     let cluster = Cluster::start(2);
-    let (key, list) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
-    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(key.as_bytes()));
+    let key = cluster.key_owned_by(1, 0);
+    let list = cluster.key_owned_by(0, 0);
+    let mut client = cluster.connect(0);
+    let mut other = cluster.connect(0);
+    let slot = slot_of(key.as_bytes());
     client.send("PING");
     client.transport().peek(&mut [0]).expect("a reply, which stays unread so that the connection is reset");
     cluster.set_route(0, slot, Route::Parked);

@@ -32,13 +32,15 @@ fn wait_for_idle_state(formed: &FormedCluster, is_idle: bool) {
 #[test]
 fn activity_wakes_tasks_and_threads_that_are_just_going_to_sleep() {
     const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
-    let (node, runtime) = (Node::new(settings()), tokio::runtime::Runtime::new().unwrap());
+    let node = Node::new(settings());
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     let of_rounds = node.clone();
     runtime.spawn(async move { of_rounds.run_idle_timer().await });
     for turn in 0..200 {
         make_idle(&node);
         let (done, woken) = mpsc::channel();
-        let (of_task, of_thread) = ((node.clone(), done.clone()), (node.clone(), done));
+        let of_task = (node.clone(), done.clone());
+        let of_thread = (node.clone(), done);
         runtime.spawn(async move {
             of_task.0.activity.ticks(TEST_TIMEOUT).tick().await;
             of_task.1.send(())
@@ -77,7 +79,8 @@ fn freeze_wakes_an_idle_node_and_holds_its_requests() {
 #[test]
 fn deadline_of_a_key_wakes_an_idle_node() {
     let formed = FormedCluster::start_single_node(|_| {});
-    let (node, mut client) = (formed.nodes[0].node(), formed.connect(0));
+    let node = formed.nodes[0].node();
+    let mut client = formed.connect(0);
     node.housekeeping.pause(true);
     let deadline_ms = clock::unix_ms() + 2 * EXPIRES_SOON_MS;
     client.assert_reply(&format!("SET k v PXAT {deadline_ms}"), "+OK|");
@@ -95,7 +98,8 @@ fn deadline_of_a_key_wakes_an_idle_node() {
 #[test]
 fn write_wakes_its_entry_node_its_owner_and_its_replica() {
     let formed = FormedCluster::start(3, |_| {});
-    let (mut client, key) = (formed.connect(0), formed.key_with_owner_and_replica(1, 2));
+    let mut client = formed.connect(0);
+    let key = formed.key_with_owner_and_replica(1, 2);
     wait_for_idle_state(&formed, true);
     client.assert_reply(&format!("SET {key} v"), "+OK|");
     wait_for_idle_state(&formed, false);

@@ -77,7 +77,8 @@ fn other_commands_over_several_slots_are_refused() {
 #[test]
 fn scans_and_flushes_include_every_node() {
     let cluster = Cluster::start(3);
-    let (mut client, mut other) = (cluster.connect(0), cluster.connect(2));
+    let mut client = cluster.connect(0);
+    let mut other = cluster.connect(2);
     for number in 0..100 {
         client.assert_reply(&format!("SET w{number} 1"), "+OK\r\n");
     }
@@ -174,7 +175,8 @@ fn any_node_reports_the_hot_keys_of_all_nodes() {
     // rank the key first.
     let reads = [vec![format!("STRLEN {}", keys[2]); 40], vec![format!("STRLEN {}", keys[1]); 8]].concat().join("|");
     keys.iter().for_each(|key| cluster.connect(0).assert_reply(&format!("SET {key} v"), "+OK|"));
-    let (mut reader, mut operator) = (cluster.connect(1), cluster.connect(0));
+    let mut reader = cluster.connect(1);
+    let mut operator = cluster.connect(0);
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         reader.assert_reply(&reads, &":1|".repeat(48));
@@ -207,7 +209,8 @@ fn msetex_is_split_unless_it_has_a_condition() {
 
 /// The keys of a whole CLUSTERSCAN, with a new connection for each call.
 fn cluster_scan(options: &str, connect: impl Fn() -> Wire) -> BTreeSet<String> {
-    let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
+    let mut cursor = "0".to_owned();
+    let mut keys = BTreeSet::new();
     for _ in 0..200 {
         let mut client = connect();
         assert_eq!(client.query_line(&format!("CLUSTERSCAN {cursor} {options}")), "*2");

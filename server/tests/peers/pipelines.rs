@@ -98,7 +98,8 @@ fn run_steps(client: &mut Wire, steps: &[String], keys: &[String]) -> Vec<Value>
 
 #[test]
 fn random_pipelines_get_the_replies_of_a_single_node() {
-    let (formed, single) = (FormedCluster::start(3, |_| {}), Node::start(settings()).expect("loopback has ports"));
+    let formed = FormedCluster::start(3, |_| {});
+    let single = Node::start(settings()).expect("loopback has ports");
     let keys = [0, 1, 2].map(|at| {
         let mut keys = (0..1000).map(|number| format!("{{{number}}}"));
         keys.find(|key| formed.owner(slot_of(key.as_bytes())) == Some(at)).expect("each node has slots")

@@ -59,7 +59,9 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
     // A cluster client subscribes to keyspace events at every node, so each node sends it only its own events. A client
     // of the main port subscribes at one node, and must get the events of all nodes there.
     let redirect = |at: usize| Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
-    let (mut plain, mut far, mut near) = (cluster.connect(0), redirect(0), redirect(1));
+    let mut plain = cluster.connect(0);
+    let mut far = redirect(0);
+    let mut near = redirect(1);
     for listener in [&mut plain, &mut far, &mut near] {
         listener.send_all(&["PSUBSCRIBE __keyevent*", "SUBSCRIBE end"]);
         (0..9).for_each(|_| drop(listener.read_line()));

@@ -49,7 +49,8 @@ fn blocked_pop_waits_for_the_acknowledgement() {
     let formed = FormedCluster::start(2, require_one_write_ack);
     let key = formed.key_with_owner_and_replica(0, 1);
     for at in 0..2 {
-        let (mut waiting, mut pushing) = (formed.connect(at), formed.connect(1 - at));
+        let mut waiting = formed.connect(at);
+        let mut pushing = formed.connect(1 - at);
         waiting.send_all(&[&format!("BLPOP {key} 0")]);
         formed.wait_until("it waits", |formed| !formed.nodes[0].node().blocked.is_empty());
         pushing.assert_reply(&format!("RPUSH {key} a"), ":1\r\n");
@@ -91,7 +92,8 @@ fn longest_accepted_value_is_forwarded_and_replicated() {
         (settings.query_buffer_len_max, settings.cluster.request_deadline_ms) = (1 << 31, 60_000);
         settings.cluster.suspicion_ms = 60_000;
     });
-    let (mut client, key) = (formed.connect(1), formed.key_with_owner_and_replica(0, 1));
+    let mut client = formed.connect(1);
+    let key = formed.key_with_owner_and_replica(0, 1);
     let len = RequestLimits::BULK_LEN_CEILING;
     client.transport().set_read_timeout(Some(10 * rondache_test_kit::TEST_TIMEOUT)).unwrap();
     let reply = client.query(&["SET", &key, &"v".repeat(len)]).unwrap();

@@ -22,7 +22,9 @@ const NIL: &str = "$-1\r\n";
 fn one_client_of_the_cluster_loads_a_missing_key() {
     let cluster = Cluster::start_with(2, set_shield_rule);
     let key = cluster.key_owned_by(1, 0);
-    let (mut loads, mut waits, mut waits_at_owner) = (cluster.connect(0), cluster.connect(0), cluster.connect(1));
+    let mut loads = cluster.connect(0);
+    let mut waits = cluster.connect(0);
+    let mut waits_at_owner = cluster.connect(1);
     loads.assert_reply(&format!("GET {key}"), NIL);
     waits.send_all(&[&format!("GET {key}")]);
     waits_at_owner.send_all(&[&format!("GET {key}")]);
@@ -94,7 +96,8 @@ fn connection_that_has_interrupted_a_wait_delays_no_hit_again() {
 
 /// Three ways to read two keys, each as (requests, reply if both keys hold `v`, reply if both are missing).
 fn two_key_read_cases(first: &str, second: &str) -> [(Vec<String>, String, String); 3] {
-    let (two, nils) = ("$1\r\nv\r\n".repeat(2), NIL.repeat(2));
+    let two = "$1\r\nv\r\n".repeat(2);
+    let nils = NIL.repeat(2);
     [
         (vec![format!("MGET {first} {second}")], format!("*2\r\n{two}"), format!("*2\r\n{nils}")),
         (vec![format!("GET {first}"), format!("GET {second}")], two.clone(), nils.clone()),
@@ -105,12 +108,14 @@ fn two_key_read_cases(first: &str, second: &str) -> [(Vec<String>, String, Strin
 /// Calls `check` for each case of `two_key_read_cases` and for several pairs of owners. `check` gets two unused keys,
 /// the requests, and the two expected replies.
 fn for_each_two_key_read(check: impl Fn(&Cluster, [&str; 2], &[&str], [&str; 2])) {
-    let (cluster, mut number) = (Cluster::start_with(3, set_shield_rule), 0);
+    let cluster = Cluster::start_with(3, set_shield_rule);
+    let mut number = 0;
     for (owners, form) in
         [[0, 0], [0, 1], [1, 0], [1, 1], [1, 2]].into_iter().flat_map(|at| [(at, 0), (at, 1), (at, 2)])
     {
         number += 2;
-        let (first, second) = (cluster.key_owned_by(owners[0], number), cluster.key_owned_by(owners[1], number + 1));
+        let first = cluster.key_owned_by(owners[0], number);
+        let second = cluster.key_owned_by(owners[1], number + 1);
         let (lines, values, nils) = &two_key_read_cases(&first, &second)[form];
         check(&cluster, [&first, &second], &Vec::from_iter(lines.iter().map(String::as_str)), [values, nils]);
     }
@@ -119,7 +124,8 @@ fn for_each_two_key_read(check: impl Fn(&Cluster, [&str; 2], &[&str], [&str; 2])
 #[test]
 fn several_reads_wait_for_their_values_at_any_nodes() {
     for_each_two_key_read(|cluster, [first, second], lines, [values, _]| {
-        let (mut loads, mut waits) = (cluster.connect(1), cluster.connect(0));
+        let mut loads = cluster.connect(1);
+        let mut waits = cluster.connect(0);
         loads.assert_reply(&format!("MGET {first} {second}"), &format!("*2\r\n{NIL}{NIL}"));
         waits.send_all(lines);
         (0..20).for_each(|_| cluster.connect(0).assert_reply("PING", "+PONG\r\n"));
@@ -173,7 +179,8 @@ fn invalidation_is_on_all_owners_and_replicas_when_the_client_has_its_reply() {
 fn holder_of_a_lease_is_known_at_another_node() {
     let cluster = Cluster::start_with(2, set_shield_rule);
     let key = cluster.key_owned_by(1, 0);
-    let (mut holder, mut other) = (cluster.connect(0), cluster.connect(0));
+    let mut holder = cluster.connect(0);
+    let mut other = cluster.connect(0);
     holder.assert_reply(&format!("GET {key}"), NIL);
     holder.assert_reply(&format!("GET {key}"), NIL);
     other.send_all(&[&format!("GET {key}")]);
@@ -187,7 +194,8 @@ fn stale_key_is_listed_and_deleted_through_another_node() {
     let cluster = Cluster::start_with(2, |settings| {
         parameter("shield-rules").expect("a setting").set(settings, "key: STALE 1h").expect("valid rules");
     });
-    let (key, mut client) = (cluster.key_owned_by(1, 0), cluster.connect(0));
+    let key = cluster.key_owned_by(1, 0);
+    let mut client = cluster.connect(0);
     client.assert_reply(&format!("SET {key} old PX 1"), "+OK\r\n");
     while client.query_text(&format!("GET {key}")) == "old" {}
     client.assert_reply("KEYS *", &format!("*1\r\n${}\r\n{key}\r\n", key.len()));

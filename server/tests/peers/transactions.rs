@@ -54,9 +54,10 @@ fn command_that_cannot_be_split_is_refused_in_a_transaction() {
 fn change_of_the_watched_key_aborts_a_transaction_over_several_slots() {
     let cluster = Cluster::start(2);
     for (at, owner) in [(0, 0), (0, 1)] {
-        let (watched, others) =
-            (cluster.key_owned_by(owner, 0), [cluster.key_owned_by(0, 1), cluster.key_owned_by(1, 1)]);
-        let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
+        let watched = cluster.key_owned_by(owner, 0);
+        let others = [cluster.key_owned_by(0, 1), cluster.key_owned_by(1, 1)];
+        let mut client = cluster.connect(at);
+        let mut other = cluster.connect(1 - at);
         let sets = others.each_ref().map(|key| format!("SET {key} {owner}"));
         client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1]]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n");
@@ -103,7 +104,8 @@ fn select_in_a_transaction_applies_to_the_commands_after_it() {
 fn change_of_a_watched_key_through_any_node_aborts_the_transaction() {
     let cluster = Cluster::start(2);
     for at in 0..2 {
-        let (mut client, mut other) = (cluster.connect(at), cluster.connect(1 - at));
+        let mut client = cluster.connect(at);
+        let mut other = cluster.connect(1 - at);
         client.send_all(&["SET {w}k 1", "WATCH {w}k", "MULTI", "SET {w}k 2"]);
         client.expect("+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n");
         other.assert_reply("SET {w}k 9", "+OK\r\n");
@@ -117,7 +119,8 @@ fn change_of_a_watched_key_through_any_node_aborts_the_transaction() {
 fn change_after_unwatch_does_not_abort_the_transaction() {
     let cluster = Cluster::start(2);
     let key = cluster.key_owned_by(1, 0);
-    let (mut client, mut other) = (cluster.connect(0), cluster.connect(1));
+    let mut client = cluster.connect(0);
+    let mut other = cluster.connect(1);
     client.send_all(&[&format!("WATCH {key}"), "UNWATCH"]);
     client.expect("+OK\r\n+OK\r\n");
     other.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
@@ -147,8 +150,11 @@ fn commands_over_all_nodes_are_not_queued() {
 #[test]
 fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
     let cluster = Cluster::start(2);
-    let (watched, marker) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
-    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(watched.as_bytes()));
+    let watched = cluster.key_owned_by(1, 0);
+    let marker = cluster.key_owned_by(0, 0);
+    let mut client = cluster.connect(0);
+    let mut other = cluster.connect(0);
+    let slot = slot_of(watched.as_bytes());
     for (between, outcome) in [("EXISTS", "*1|+OK|"), ("DEL", "*-1|")] {
         cluster.set_route(0, slot, Route::Parked);
         client.send(&format!("RPUSH {marker} sent|WATCH {watched}"));
@@ -163,8 +169,10 @@ fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
 #[test]
 fn transaction_runs_whole_although_the_owner_has_reason_to_stop_its_batch() {
     let cluster = Cluster::start(2);
-    let (key, large) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(1, 1));
-    let (mut client, mut owner) = (cluster.connect(0), cluster.connect(1));
+    let key = cluster.key_owned_by(1, 0);
+    let large = cluster.key_owned_by(1, 1);
+    let mut client = cluster.connect(0);
+    let mut owner = cluster.connect(1);
     owner.query_text(&format!("SETRANGE {large} 300000 x"));
     for (at_owner, before, count) in
         [("PING", &*format!("GET {large}"), 1), ("CLIENT PAUSE 200 WRITE", "PING", 1), ("PING", "PING", 30_000)]
@@ -180,7 +188,8 @@ fn transaction_runs_whole_although_the_owner_has_reason_to_stop_its_batch() {
 
 #[test]
 fn second_watch_does_not_hide_that_the_slot_has_moved() {
-    let (cluster, slot) = (Cluster::start(3), slot_of(b"{t}"));
+    let cluster = Cluster::start(3);
+    let slot = slot_of(b"{t}");
     let mut client = cluster.connect(0);
     for (from, to) in (0..3).flat_map(|from| (0..3).map(move |to| (from, to))) {
         cluster.assign_slot(slot, from);
@@ -197,8 +206,11 @@ fn second_watch_does_not_hide_that_the_slot_has_moved() {
 #[test]
 fn message_does_not_overtake_the_write_before_it() {
     let cluster = Cluster::start(2);
-    let (key, marker) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
-    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(key.as_bytes()));
+    let key = cluster.key_owned_by(1, 0);
+    let marker = cluster.key_owned_by(0, 0);
+    let mut client = cluster.connect(0);
+    let mut other = cluster.connect(0);
+    let slot = slot_of(key.as_bytes());
     for write in ["SET K v", "EVAL redis.call('SET',KEYS[1],1) 1 K", "MULTI|SET K v|EXEC"] {
         cluster.set_route(0, slot, Route::Parked);
         client.send(&format!("{}|RPUSH {marker} sent|PUBLISH c m|PING", write.replace(" K", &format!(" {key}"))));
@@ -214,7 +226,8 @@ fn message_does_not_overtake_the_write_before_it() {
 #[test]
 fn split_command_in_the_pipeline_changes_nothing_for_a_local_watch() {
     let cluster = Cluster::start(2);
-    let (local, mut client) = (cluster.key_owned_by(0, 0), cluster.connect(0));
+    let local = cluster.key_owned_by(0, 0);
+    let mut client = cluster.connect(0);
     let split = format!("MSET {{{local}}}x 1 {} 1", cluster.key_owned_by(1, 0));
     for first in [format!("WATCH {local}|{split}"), format!("{split}|WATCH {local}")] {
         client.assert_reply(&format!("{first}|MULTI|SET {local} 1|EXEC"), "+OK|+OK|+OK|+QUEUED|*1|+OK|");
@@ -224,8 +237,11 @@ fn split_command_in_the_pipeline_changes_nothing_for_a_local_watch() {
 #[test]
 fn delayed_script_runs_as_the_user_who_sent_it() {
     let cluster = Cluster::start(2);
-    let (key, marker) = (cluster.key_owned_by(1, 0), cluster.key_owned_by(0, 0));
-    let (mut client, mut other, slot) = (cluster.connect(0), cluster.connect(0), slot_of(key.as_bytes()));
+    let key = cluster.key_owned_by(1, 0);
+    let marker = cluster.key_owned_by(0, 0);
+    let mut client = cluster.connect(0);
+    let mut other = cluster.connect(0);
+    let slot = slot_of(key.as_bytes());
     client.assert_reply("ACL SETUSER app on >p ~* +@all -set|AUTH app p", "+OK|+OK|");
     cluster.set_route(0, slot, Route::Parked);
     client.send(&format!("EVAL redis.call('SET',KEYS[1],1) 1 {key}|RPUSH {marker} sent|RESET"));

@@ -25,7 +25,8 @@ fn a_waiting_client_can_be_unblocked() {
     for (at, request_options, end) in
         [(0, "TIMEOUT", ":1\r\n"), (1, "ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")]
     {
-        let (mut waiting, other) = (formed.connect(at), RefCell::new(formed.connect(at)));
+        let mut waiting = formed.connect(at);
+        let other = RefCell::new(formed.connect(at));
         let id = waiting.query_line("CLIENT ID");
         waiting.assert_reply(&format!("SET {} 1", formed.key_with_owner_and_replica(0, 1)), "+OK\r\n");
         waiting.assert_reply("WAIT 1 20000", ":1\r\n");
@@ -40,7 +41,8 @@ fn a_waiting_client_can_be_unblocked() {
 #[test]
 fn client_with_its_reply_is_no_longer_blocked() {
     let formed = FormedCluster::start(2, |_| {});
-    let (mut waiting, mut other) = (formed.connect(0), formed.connect(0));
+    let mut waiting = formed.connect(0);
+    let mut other = formed.connect(0);
     let id = waiting.query_line("CLIENT ID");
     let unblock = format!("CLIENT UNBLOCK {}", id.trim_start_matches(':'));
     waiting.assert_reply(&format!("SET {} 1", formed.key_with_owner_and_replica(0, 1)), "+OK\r\n");
@@ -65,7 +67,8 @@ fn wait_continues_with_the_next_owner_and_ends_on_a_single_node() {
 #[test]
 fn write_right_after_a_pause_reaches_the_replica() {
     let formed = FormedCluster::start(2, |_| {});
-    let (mut client, key) = (formed.connect(0), formed.key_with_owner_and_replica(0, 1));
+    let mut client = formed.connect(0);
+    let key = formed.key_with_owner_and_replica(0, 1);
     client.assert_reply("CLIENT PAUSE 20000 WRITE", "+OK|");
     client.assert_reply(&format!("CLIENT UNPAUSE|SET {key} new|WAIT 1 20000"), "+OK|+OK|:1|");
     assert_eq!(formed.nodes[1].node().count_keys().copied, 1);

@@ -111,7 +111,8 @@ fn strings_of_any_length_are_read_unchanged() {
 #[test]
 fn long_reply_is_complete_after_its_key_was_overwritten_or_deleted() {
     let victim = NodeUnderTest::start();
-    let (mut slow, mut writer) = (victim.connect(), victim.connect());
+    let mut slow = victim.connect();
+    let mut writer = victim.connect();
     let value = random_bytes(8 << 20, &mut fastrand::Rng::with_seed(1));
     for then in ["SET big x", "DEL big", "SETRANGE big 0 0123456789", "APPEND big x"] {
         writer.query(&["SET".as_bytes(), b"big", &value]).expect("a reply");

@@ -95,7 +95,8 @@ fn memory_table(results: &[MemoryResult], baseline: &str) -> Table {
     let used_of = |result: &MemoryResult| (!result.used.is_empty()).then(|| median(&result.used));
     for result in results {
         let base = results.iter().find(|other| other.cell == result.cell && other.server == baseline);
-        let (rss, used) = (median(&result.rss), used_of(result));
+        let rss = median(&result.rss);
+        let used = used_of(result);
         table.push_row(vec![
             result.cell.clone().into(),
             result.server.clone().into(),

@@ -86,7 +86,8 @@ impl Application {
         let mut child = command.spawn().context(|| format!("starting {program}"))?;
         let (input, output) =
             child.stdin.take().zip(child.stdout.take()).ok_or_else(|| server_error(program, "no pipes"))?;
-        let (pid, output) = (guard::register(child), BufReader::new(output));
+        let pid = guard::register(child);
+        let output = BufReader::new(output);
         let mut application = Self { pid, input, output, began: Instant::now(), is_writing: true, samples: Vec::new() };
         application.sample()?;
         application.samples.clear();
@@ -119,7 +120,8 @@ impl Application {
 
     /// Takes samples for some time, and returns them.
     pub(super) fn sample_for(&mut self, seconds: f64) -> Result<&[Sample]> {
-        let (first, until_s) = (self.samples.len(), self.elapsed_s() + seconds);
+        let first = self.samples.len();
+        let until_s = self.elapsed_s() + seconds;
         while self.sample()?.at_s < until_s {}
         Ok(&self.samples[first..])
     }

@@ -54,7 +54,8 @@ impl CacheServers {
 
     /// Counts the pages whose cached value differs from its line in `versions`.
     pub(super) fn count_stale_pages(&self, versions: &str) -> Result<u64> {
-        let (mut client, mut wrong) = (self.client()?, 0);
+        let mut client = self.client()?;
+        let mut wrong = 0;
         for (id, version) in versions.lines().enumerate() {
             // Use GETRANGE: near the end of a value's TTL, the shield may reply nil to GET to trigger a reload.
             let cached = client.call_ok(&["GETRANGE", &format!("page:{id}"), "0", "-1"])?;

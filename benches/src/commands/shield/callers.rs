@@ -89,7 +89,8 @@ impl Callers {
         } else {
             CALLERS
         };
-        let (mut connections, mut caches) = (Vec::new(), Vec::new());
+        let mut connections = Vec::new();
+        let mut caches = Vec::new();
         for addr in addrs.iter().cycle().take(count) {
             connections.push(connect(*addr).await?);
             if kind == ClientKind::Rust {
@@ -117,7 +118,8 @@ impl Callers {
         match self.kind {
             ClientKind::Recipe => return self.get_with_fetch_and_fill(caller, key, origin).await,
             ClientKind::Rust => {
-                let ((cache, table), origin) = (&self.caches[caller % PROCESSES], origin.clone());
+                let (cache, table) = &self.caches[caller % PROCESSES];
+                let origin = origin.clone();
                 let (name, id) = key.rsplit_once(':').ok_or("a key without a prefix")?;
                 let load = move |_| {
                     let origin = origin.clone();
@@ -168,7 +170,8 @@ impl Callers {
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;
                 continue;
             };
-            let (loaded, mut end) = (origin.load().await, pipe());
+            let loaded = origin.load().await;
+            let mut end = pipe();
             match &loaded {
                 Err(_) if old.is_some() => return Ok(old),
                 Err(_) => end.cmd("RELEASE").arg(key).arg(token),

@@ -27,11 +27,13 @@ pub(super) fn measure(spec: &ServerSpec, keys: u64) -> Result<Table> {
     let mut table =
         Table::new(format!("INVALIDATE among {keys} keys"), &["", "seconds", "deleted", "GET p50 µs", "p99 µs"]);
     for (phase, request) in [("before", None), ("during", Some(["INVALIDATE", "gone:"])), ("after", None)] {
-        let (mut other, began) = (Client::connect(([127, 0, 0, 1], cache.ports()[1]).into())?, Instant::now());
+        let mut other = Client::connect(([127, 0, 0, 1], cache.ports()[1]).into())?;
+        let began = Instant::now();
         let invalidation = request.map(|request| std::thread::spawn(move || other.call_ok(&request)));
         let mut times_us = Vec::new();
         while invalidation.as_ref().map_or(began.elapsed() < BASELINE_DURATION, |thread| !thread.is_finished()) {
-            let (key, asked) = (format!("kept:{}", fastrand::u64(..keys)), Instant::now());
+            let key = format!("kept:{}", fastrand::u64(..keys));
+            let asked = Instant::now();
             client.call_ok(&["GET", &key])?;
             times_us.push(asked.elapsed().as_micros() as u64);
         }

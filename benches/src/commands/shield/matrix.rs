@@ -112,7 +112,8 @@ impl CellStats {
 
 /// Runs every combination of client kind and event at once. Returns the results ordered by kind, then by event.
 async fn run_all_cells(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded: bool) -> Fallible<Vec<CellStats>> {
-    let (mut prepared, mut control) = (Vec::new(), connect(addrs[0]).await?);
+    let mut prepared = Vec::new();
+    let mut control = connect(addrs[0]).await?;
     for kind in ClientKind::value_variants() {
         for event in KeyEvent::value_variants() {
             let prefix = format!("cell{}:", prepared.len());
@@ -126,7 +127,8 @@ async fn run_all_cells(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded:
         }
     }
     // Start the test cases at staggered times, so that their bursts of reads do not coincide.
-    let (began, step) = (Instant::now() + READ_WAVE_INTERVAL, READ_WAVE_INTERVAL / prepared.len() as u32);
+    let began = Instant::now() + READ_WAVE_INTERVAL;
+    let step = READ_WAVE_INTERVAL / prepared.len() as u32;
     let spawn = |(nth, (cell, key, callers)): (u32, (Cell, _, _))| {
         tokio::spawn(cell.run(key, callers, control.clone(), began + step * nth))
     };
@@ -220,7 +222,8 @@ impl Cell {
         origin: Arc<Origin>,
         began: Instant,
     ) -> CellStats {
-        let (mut seen, end) = (CellStats::default(), began + self.duration());
+        let mut seen = CellStats::default();
+        let end = began + self.duration();
         for wave in (0..).map(|nth| began + READ_WAVE_INTERVAL * nth).take_while(|wave| *wave < end) {
             if wave + READ_WAVE_INTERVAL / 2 < Instant::now() {
                 continue;

@@ -250,7 +250,9 @@ fn measure_cold_restart(
 /// In each round the writers work, a node dies, joins or leaves, and the writers pause. Three `LEASE`s later the
 /// cache is compared with the database. The readers never pause.
 fn measure_concurrent_writes(cache: &mut CacheServers, application: &mut Application, seconds: u32) -> Result<Outcome> {
-    let (mut wrong, mut rounds, mut points) = (0, 0, vec![(0.0, 0.0)]);
+    let mut wrong = 0;
+    let mut rounds = 0;
+    let mut points = vec![(0.0, 0.0)];
     while application.elapsed_s() < f64::from(seconds) {
         application.is_writing = true;
         application.sample_for(8.0)?;

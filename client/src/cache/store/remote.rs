@@ -224,7 +224,8 @@ impl RemoteStore {
             node = owner.as_deref(),
             "a node does not reply in time: its keys are loaded without it until it does"
         );
-        let (client, limit) = (self.with_deadline.clone(), self.timeout);
+        let client = self.with_deadline.clone();
+        let limit = self.timeout;
         let probe = key_command("EXISTS", name, Purpose::Table);
         let probe = tokio::spawn(async move {
             loop {

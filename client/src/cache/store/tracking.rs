@@ -138,7 +138,8 @@ impl TrackingConn {
         let owns =
             |topology: &Topology, slot| topology.owner(slot).is_some_and(|owner| Arc::ptr_eq(owner, &self.owner));
         while !inner.is_closed() {
-            let (next, topology) = (Instant::now() + PING_INTERVAL, inner.topology());
+            let next = Instant::now() + PING_INTERVAL;
+            let topology = inner.topology();
             let has_lost = !Arc::ptr_eq(&before, &topology)
                 && (0..SLOTS).any(|slot| owns(&before, slot) && !owns(&topology, slot));
             if has_lost || !topology.nodes.iter().any(|node| Arc::ptr_eq(node, &self.owner)) {

@@ -209,7 +209,8 @@ impl Queue {
         waker: &Waker,
         encode: impl FnOnce(&mut Vec<u8>) -> usize,
     ) -> Result<(u32, Option<Waker>), Refusal> {
-        let (before, at) = (self.mergeable_at, self.out.len());
+        let before = self.mergeable_at;
+        let at = self.out.len();
         self.enqueue(1, deadline, waker, encode).inspect(|_| self.merge_last_if_duplicate(before, at))
     }
 
@@ -221,7 +222,8 @@ impl Queue {
             return;
         };
         let earlier = self.in_flight.iter().nth_back(1).and_then(|pending| pending.merged.clone());
-        let (request, len) = (earlier.unwrap_or_else(|| self.out[at..].into()), (at - before) as u64);
+        let request = earlier.unwrap_or_else(|| self.out[at..].into());
+        let len = (at - before) as u64;
         self.out.truncate(at);
         (self.mergeable_at, self.enqueued_bytes) = (Some(before), self.enqueued_bytes - len);
         if let Some(pending) = self.in_flight.back_mut() {
@@ -371,7 +373,8 @@ impl Queue {
         for value in replies {
             let pending = self.in_flight.front_mut().ok_or(LinkError::Unexpected)?;
             pending.replies_left = pending.replies_left.saturating_sub(1);
-            let (index, is_last) = (pending.slot, pending.replies_left == 0);
+            let index = pending.slot;
+            let is_last = pending.replies_left == 0;
             if is_last {
                 self.in_flight.pop_front();
                 self.first_number += 1;

@@ -55,8 +55,10 @@ fn plus_ms(now: Instant, ms: u64) -> Instant {
 
 #[test]
 fn replies_go_to_requests_in_order() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
-    let (a, b) = (enqueue(&mut queue, 1, now), enqueue(&mut queue, 1, now));
+    let mut queue = connected_queue();
+    let now = Instant::now();
+    let a = enqueue(&mut queue, 1, now);
+    let b = enqueue(&mut queue, 1, now);
     assert_eq!(deliver_integers(&mut queue, [1]), 1);
     assert_eq!(poll_integer_reply(&mut queue, b), None);
     assert_eq!(poll_integer_reply(&mut queue, a), Some(1));
@@ -66,8 +68,10 @@ fn replies_go_to_requests_in_order() {
 
 #[test]
 fn an_abandoned_request_keeps_its_place_in_the_order() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
-    let (a, b) = (enqueue(&mut queue, 1, now), enqueue(&mut queue, 1, now));
+    let mut queue = connected_queue();
+    let now = Instant::now();
+    let a = enqueue(&mut queue, 1, now);
+    let b = enqueue(&mut queue, 1, now);
     queue.abandon(a);
     // `c` reuses the `ReplySlot` of `a` before the reply to `a` has arrived.
     let c = enqueue(&mut queue, 1, now);
@@ -79,7 +83,8 @@ fn an_abandoned_request_keeps_its_place_in_the_order() {
 
 #[test]
 fn several_commands_are_one_request_with_one_wake_up() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
+    let mut queue = connected_queue();
+    let now = Instant::now();
     let slot = enqueue(&mut queue, 3, now);
     assert_eq!(deliver_integers(&mut queue, [1, 2]), 0);
     assert_eq!(deliver_integers(&mut queue, [3]), 1);
@@ -91,7 +96,8 @@ fn several_commands_are_one_request_with_one_wake_up() {
 
 #[test]
 fn the_driver_is_woken_once_for_many_requests() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
+    let mut queue = connected_queue();
+    let now = Instant::now();
     queue.register_driver_waker(&Waker::from(Arc::<WakeCounter>::default()));
     let nothing = |_: &mut Vec<u8>| 0;
     assert!(queue.enqueue(1, now, Waker::noop(), nothing).expect("room").1.is_some());
@@ -100,8 +106,10 @@ fn the_driver_is_woken_once_for_many_requests() {
 
 #[test]
 fn a_request_that_timed_out_does_not_shift_the_replies() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
-    let (a, b) = (enqueue(&mut queue, 1, plus_ms(now, 10)), enqueue(&mut queue, 1, plus_ms(now, 50)));
+    let mut queue = connected_queue();
+    let now = Instant::now();
+    let a = enqueue(&mut queue, 1, plus_ms(now, 10));
+    let b = enqueue(&mut queue, 1, plus_ms(now, 50));
     assert_eq!(queue.earliest_deadline(), Some(plus_ms(now, 10)));
     let mut wakers = Vec::new();
     queue.fail_timed_out_requests(plus_ms(now, 20), &mut wakers);
@@ -118,7 +126,8 @@ fn a_request_that_timed_out_does_not_shift_the_replies() {
 
 #[test]
 fn a_request_that_was_not_wholly_written_was_not_executed() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
+    let mut queue = connected_queue();
+    let now = Instant::now();
     let slots = [1, 1, 2].map(|commands| enqueue(&mut queue, commands, now));
     let mut wakers = Vec::new();
     // Each command has ten bytes. The first was written completely, the second partly.
@@ -136,7 +145,8 @@ fn a_request_that_was_not_wholly_written_was_not_executed() {
 
 #[test]
 fn replies_that_came_before_a_loss_are_kept() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
+    let mut queue = connected_queue();
+    let now = Instant::now();
     let slot = enqueue(&mut queue, 2, now);
     deliver_integers(&mut queue, [1]);
     queue.fail_all(&LinkError::ClosedByPeer, 20, &mut Vec::new());
@@ -148,7 +158,8 @@ fn replies_that_came_before_a_loss_are_kept() {
 
 #[test]
 fn a_full_queue_refuses_and_tells_when_there_is_room() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
+    let mut queue = connected_queue();
+    let now = Instant::now();
     for _ in 0..100 {
         enqueue(&mut queue, 1, now);
     }
@@ -188,9 +199,12 @@ proptest! {
     /// Every caller gets the reply to its own request, even if others are abandoned or time out.
     #[test]
     fn every_caller_gets_its_own_reply(steps in proptest::collection::vec((0u8..5, 0usize..8), 1..200)) {
-        let (mut queue, start) = (Queue::new(QueueLimits { in_flight: 100, bytes: 10_000 }), Instant::now());
+        let mut queue = Queue::new(QueueLimits { in_flight: 100, bytes: 10_000 });
+        let start = Instant::now();
         queue.status = Status::Up;
-        let (mut next, mut answered, mut clock) = (0i64, 0i64, 0u64);
+        let mut next = 0i64;
+        let mut answered = 0i64;
+        let mut clock = 0u64;
         let mut waiting: Vec<(u32, i64)> = Vec::new();
         for (step, choice) in steps {
             // The output is written at once, so that the limit on queued bytes has no effect here.
@@ -229,7 +243,8 @@ proptest! {
 
 #[test]
 fn equal_reads_that_are_not_sent_yet_share_a_value_but_no_null() {
-    let (mut queue, now) = (connected_queue(), Instant::now());
+    let mut queue = connected_queue();
+    let now = Instant::now();
     let read = |queue: &mut Queue, text: &'static [u8]| {
         let encode = |out: &mut Vec<u8>| {
             out.extend_from_slice(text);
@@ -243,7 +258,8 @@ fn equal_reads_that_are_not_sent_yet_share_a_value_but_no_null() {
         String::from_utf8(out).expect("text")
     };
     let slots = [b"a", b"a", b"a", b"b"].map(|text| read(&mut queue, text));
-    let (write, behind) = (enqueue(&mut queue, 1, now), read(&mut queue, b"b"));
+    let write = enqueue(&mut queue, 1, now);
+    let behind = read(&mut queue, b"b");
     assert_eq!(sent(&mut queue), "abxxxxxxxxxxb");
     queue.abandon(slots[0]);
     deliver_integers(&mut queue, [1, 2, 3, 4]);

@@ -145,7 +145,8 @@ fn faster_of_two<I: Iterator<Item = usize>>(
     }
     let first = rng.usize(..count);
     let second = (first + rng.usize(1..count)) % count;
-    let (first, second) = (usable().nth(first)?, usable().nth(second)?);
+    let first = usable().nth(first)?;
+    let second = usable().nth(second)?;
     Some(if expected_latency_s(&nodes[second]) < expected_latency_s(&nodes[first]) { second } else { first })
 }
 

@@ -21,7 +21,8 @@ fn nodes(count: usize) -> Vec<Candidate> {
 
 /// Returns how often each node is chosen in 1,000 reads.
 fn reads_per_node(policy: ReadPolicy, nodes: &[Candidate]) -> Vec<usize> {
-    let (selector, mut rng) = (ReadSelector::new(policy), fastrand::Rng::with_seed(3));
+    let selector = ReadSelector::new(policy);
+    let mut rng = fastrand::Rng::with_seed(3);
     let mut shares = vec![0; nodes.len()];
     (0..1000).filter_map(|_| selector.choose(nodes, &mut rng)).for_each(|at| shares[at] += 1);
     shares

@@ -95,7 +95,8 @@ pub(super) fn push_on_both_sides(world: &mut World) {
     world.settle(SETTLE_TIMEOUT_MS);
     world.cut_off(&BTreeSet::from([0]), false);
     world.run(5_000);
-    let (list, losses) = (format!("jobs:{}", world.now_ms), world.reported_losses());
+    let list = format!("jobs:{}", world.now_ms);
+    let losses = world.reported_losses();
     let mut pushes = [world.random.i64(1..5), world.random.i64(50..200)];
     world.random.shuffle(&mut pushes);
     for (host, count) in pushes.into_iter().enumerate() {

@@ -292,7 +292,8 @@ fn play_overlapping_faults(world: &mut World) {
                 world.freeze(host, ms);
             }
             6 | 7 => {
-                let (side, is_one_way) = (random_partition_side(world), world.random.u8(..4) == 0);
+                let side = random_partition_side(world);
+                let is_one_way = world.random.u8(..4) == 0;
                 world.cut_off(&side, is_one_way);
             }
             8 => world.degrade_links(20, 400),
@@ -311,7 +312,8 @@ fn play_overlapping_faults(world: &mut World) {
 }
 
 fn play_partition(world: &mut World) {
-    let (side, is_one_way) = (random_partition_side(world), world.random.u8(..4) == 0);
+    let side = random_partition_side(world);
+    let is_one_way = world.random.u8(..4) == 0;
     world.cut_off(&side, is_one_way);
     let ms = world.random.u64(500..2 * FORGET_AFTER.as_millis() as u64);
     world.run(ms);
@@ -334,7 +336,8 @@ fn play_repeated_isolation(world: &mut World) {
     let side = BTreeSet::from([world.random_active_host()]);
     for _ in 0..world.random.usize(2..5) {
         world.cut_off(&side, false);
-        let (cut_ms, whole_ms) = (world.random.u64(1_500..5_000), world.random.u64(..1_500));
+        let cut_ms = world.random.u64(1_500..5_000);
+        let whole_ms = world.random.u64(..1_500);
         world.run(cut_ms);
         world.heal();
         world.run(whole_ms);
@@ -365,7 +368,8 @@ fn play_stepwise_heal_with_crash(world: &mut World) {
     let side = BTreeSet::from_iter(hosts[..2].iter().copied().filter(|_| world.random.u8(..4) > 0));
     world.heal();
     world.cut_off(&side, false);
-    let (killed, ms) = (hosts[world.random.usize(..3)], world.random.u64(..2_500));
+    let killed = hosts[world.random.usize(..3)];
+    let ms = world.random.u64(..2_500);
     world.run(ms);
     world.kill(killed);
     let ms = world.random.u64(..4_000).saturating_sub(1_000);
@@ -374,7 +378,8 @@ fn play_stepwise_heal_with_crash(world: &mut World) {
 }
 
 fn play_return_then_crash(world: &mut World) {
-    let (host, ms) = (world.random_active_host(), world.random.u64(1_500..8_000));
+    let host = world.random_active_host();
+    let ms = world.random.u64(1_500..8_000);
     world.history.cut_off.extend(0..world.hosts.len());
     let away = BTreeSet::from([host, if world.random.u8(..3) == 0 { world.random_active_host() } else { host }]);
     if world.random.bool() {
@@ -389,8 +394,9 @@ fn play_return_then_crash(world: &mut World) {
         world.run(8_000);
         return recover(world);
     }
-    let (any, kills_others, ms) =
-        (world.random_active_host(), world.random.u8(..3) == 0, world.random.u64(..600).saturating_sub(200));
+    let any = world.random_active_host();
+    let kills_others = world.random.u8(..3) == 0;
+    let ms = world.random.u64(..600).saturating_sub(200);
     world.run(ms);
     let is_killed = |other: &usize| if kills_others { !away.contains(other) } else { *other == any };
     (0..world.hosts.len()).filter(is_killed).for_each(|other| world.kill(other));
@@ -399,7 +405,8 @@ fn play_return_then_crash(world: &mut World) {
 }
 
 fn play_frozen_quorum(world: &mut World) {
-    let (mut hosts, ms) = (world.active_hosts(), world.random.u64(1_500..9_000));
+    let mut hosts = world.active_hosts();
+    let ms = world.random.u64(1_500..9_000);
     world.random.shuffle(&mut hosts);
     world.history.cut_off.extend(0..world.hosts.len());
     let awake = world.random.usize(1..=hosts.len() / 2);
@@ -477,7 +484,8 @@ fn play_permanent_node_loss(world: &mut World) {
 }
 
 fn play_single_link_cut(world: &mut World) {
-    let (left, right) = (world.random_active_host(), world.random_active_host());
+    let left = world.random_active_host();
+    let right = world.random_active_host();
     world.cut_link(left, right);
     world.run(REPLICATED_AFTER_MS);
     world.check_replica_counts();
@@ -505,7 +513,8 @@ fn play_crash_of_all_nodes(world: &mut World) {
 
 /// Applies `act` to all hosts in a random order: at once, or with pauses.
 fn for_each_host_in_random_order(world: &mut World, act: fn(&mut World, usize)) {
-    let (mut hosts, pause_ms_max) = (Vec::from_iter(0..world.hosts.len()), [0, 200, 5_000][world.random.usize(..3)]);
+    let mut hosts = Vec::from_iter(0..world.hosts.len());
+    let pause_ms_max = [0, 200, 5_000][world.random.usize(..3)];
     world.random.shuffle(&mut hosts);
     for host in hosts {
         act(world, host);
@@ -532,7 +541,8 @@ fn play_cluster_restart(world: &mut World) {
         world.hosts[0].disk.set_full(world.random.u8(..6) == 0);
         for_each_host_in_random_order(world, World::restart);
         // The wait for the last members is short, so a random time would hardly ever fall into it.
-        let (pause_ms, stops_during_wait) = (world.random.u64(..5_000), world.random.u8(..3) == 0);
+        let pause_ms = world.random.u64(..5_000);
+        let stops_during_wait = world.random.u8(..3) == 0;
         world.run_while(pause_ms, |world| {
             let mut nodes = world.hosts.iter().filter_map(|host| host.node.as_ref());
             !stops_during_wait || !nodes.any(|node| node.node.snapshots.awaits_members())

@@ -39,7 +39,8 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
 /// Causes a handoff or a failover while clients run. Writers stop shortly after it. Readers continue until the cache
 /// must agree with the origin again, and a little longer.
 fn play_handoff_or_failover(world: &mut World) {
-    let (host, compared) = (world.random_active_host(), world.look_aside.compared);
+    let host = world.random_active_host();
+    let compared = world.look_aside.compared;
     world.look_aside.read_ms_max = 2 * WAIT_MS + HANDOFF_DELAY_MS_MAX;
     world.look_aside.is_writing = true;
     // Keep clients away from this host: a DEL that is lost with its entry node would leave a stale value, through no

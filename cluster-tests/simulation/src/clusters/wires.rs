@@ -122,7 +122,8 @@ impl Wires {
     /// Returns the connections that have timed out in a partition, and the held bytes of those whose partition has
     /// healed.
     pub(super) fn poll_stalled_wires(&mut self, network: &Network, now_ms: u64) -> (Vec<u64>, Vec<DelayedBytes>) {
-        let (mut given_up, mut goes_on) = (Vec::new(), Vec::new());
+        let mut given_up = Vec::new();
+        let mut goes_on = Vec::new();
         for (id, wire) in &mut self.wires {
             if wire.breaks_ms.is_some_and(|breaks_ms| now_ms >= breaks_ms) {
                 given_up.push(*id);
@@ -144,7 +145,8 @@ impl Wires {
 impl Wire {
     /// Whether the network between the two ends works.
     fn is_path_up(&self, network: &Network) -> bool {
-        let (left, right) = (self.ends[0].0, self.ends[1].0);
+        let left = self.ends[0].0;
+        let right = self.ends[1].0;
         match self.via {
             Some((via, _)) => network.is_connected_both_ways(left, via) && network.is_connected_both_ways(via, right),
             None => network.is_connected_both_ways(left, right),

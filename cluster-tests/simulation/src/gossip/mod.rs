@@ -89,7 +89,8 @@ fn dead_members_are_forgotten_only_with_a_quorum_or_by_an_operator() {
     }
     net.run_ms(FORGET_DEAD_AFTER.as_millis() as u64 + 15_000);
     assert!(!net.view(0).has_quorum() && net.view(0).members.len() == 5);
-    let (view, me) = (net.view(0), net.view(0).oldest().expect("a member").info.identity.id);
+    let view = net.view(0);
+    let me = net.view(0).oldest().expect("a member").info.identity.id;
     assert!(!net.forget(0, me));
     for dead in view.members.values().filter(|member| !member.may_serve()).take(2) {
         assert!(net.forget(0, dead.info.identity.id));
@@ -187,7 +188,8 @@ fn isolated_node_does_not_make_others_declare_live_members_dead() {
 fn smaller_side_of_a_partition_soon_knows_that_it_has_no_quorum() {
     for (members, cut_off, bound_ms) in [(3, 1, 3_000), (9, 1, 4_000), (9, 4, 4_000), (25, 1, 7_000), (25, 12, 7_000)] {
         for seed in 0..10 {
-            let (mut net, side) = (Network::new(seed, members), Vec::from_iter(0..cut_off));
+            let mut net = Network::new(seed, members);
+            let side = Vec::from_iter(0..cut_off);
             net.run_ms(500 + 70 * seed);
             net.partition(&side);
             net.run_ms(bound_ms);

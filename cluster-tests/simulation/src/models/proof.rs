@@ -82,7 +82,8 @@ impl World {
 
     fn act(&mut self, action: Action) {
         self.past.push(action);
-        let (now, runs) = (self.past.len() as u64, self.current_runs());
+        let now = self.past.len() as u64;
+        let runs = self.current_runs();
         match action {
             Action::Start(at) => {
                 self.nodes[at].run = Some(NodeRun { dir_id: at as u64, generation: now });
@@ -96,7 +97,8 @@ impl World {
                 self.nodes[at].disk.stayed = self.current_runs();
             }
             Action::StopAll => {
-                let (held, members) = (SlotBits::from_predicate(|slot| slot == 0), runs.clone());
+                let held = SlotBits::from_predicate(|slot| slot == 0);
+                let members = runs.clone();
                 let header = SnapshotHeader {
                     cluster: CLUSTER,
                     saved_ms: now,

@@ -100,7 +100,8 @@ fn pipe_mode_works() {
     let Some(cli) = RedisCli::start() else { return };
     let mut commands = Vec::new();
     for number in 0..20_000 {
-        let (key, value) = (format!("key:{number}"), "v".repeat(number % 100));
+        let key = format!("key:{number}");
+        let value = "v".repeat(number % 100);
         let set = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n{value}\r\n", key.len(), value.len());
         commands.extend_from_slice(set.as_bytes());
     }

@@ -58,7 +58,8 @@ fn its_pipelines_and_transactions_work() {
 fn its_blocking_subscriber_gets_messages() {
     let node = NodeProcess::start_standalone(&[]);
     let client = client(&node, "resp2");
-    let (mut listening, mut publishing) = (client.get_connection().unwrap(), client.get_connection().unwrap());
+    let mut listening = client.get_connection().unwrap();
+    let mut publishing = client.get_connection().unwrap();
     let mut subscriber = listening.as_pubsub();
     subscriber.subscribe("news").expect("SUBSCRIBE");
     subscriber.psubscribe("n*").expect("PSUBSCRIBE");

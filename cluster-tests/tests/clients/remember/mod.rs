@@ -64,9 +64,11 @@ fn wait_for_one_blocked_client(admin: &mut Connection, prefix: &str) {
 fn check_framework_under_shield(command: &mut Command, prefix: &str) {
     let rule = format!("{prefix} EARLY 60s WAIT 30s LEASE 60s");
     let cluster = ClusterProcess::start(1, &["--shield-rules", &rule, "--request-deadline", "60s"]);
-    let (mut admin, key) = (cluster.nodes[0].connect(), format!("{prefix}7"));
+    let mut admin = cluster.nodes[0].connect();
+    let key = format!("{prefix}7");
     command.env("PORT", cluster.nodes[0].port().to_string());
-    let (mut first, mut second) = (ApplicationProcess::start(command), ApplicationProcess::start(command));
+    let mut first = ApplicationProcess::start(command);
+    let mut second = ApplicationProcess::start(command);
 
     assert_eq!(first.call("read"), "loading");
     second.send("read");

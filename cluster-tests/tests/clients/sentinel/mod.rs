@@ -191,7 +191,8 @@ fn libraries_with_password_and_tls_outlive_their_master() {
     };
     let before = work();
     nodes.iter_mut().find(|node| before.iter().all(|port| *port == node.port())).expect("one master").kill();
-    let (killed, after) = (Instant::now(), work());
+    let killed = Instant::now();
+    let after = work();
     eprintln!("all clients worked again after {:?}", killed.elapsed());
     assert!(!after.contains(&before[0]) && killed.elapsed() < Duration::from_secs(5));
     clients.iter_mut().for_each(|(child, script)| assert!(child.wait().expect("it ends").success(), "{script}"));

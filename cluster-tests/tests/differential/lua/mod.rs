@@ -30,7 +30,8 @@ fn libraries_behave_as_in_valkey() {
     let [mut reference, mut subject] = [valkey.addr, node.addr()].map(|addr| Wire::connect_resp3(addr).0);
     // For each form of a call and each kind of difference, the shortest example.
     let mut differences: BTreeMap<&str, BTreeMap<[String; 2], String>> = BTreeMap::new();
-    let (mut seeds, mut count) = (seeds_until_deadline("lua").peekable(), 0);
+    let mut seeds = seeds_until_deadline("lua").peekable();
+    let mut count = 0;
     while seeds.peek().is_some() {
         let generate = |seed| (seed, calls::generate(&mut Rng::with_seed(seed)));
         let batch: Vec<_> = seeds.by_ref().take(CALLS_PER_PIPELINE).map(generate).collect();

@@ -31,7 +31,8 @@ impl OldConnections {
     }
 
     pub(super) fn run_round(&mut self, rng: &mut Rng) {
-        let (at, key) = (rng.usize(..self.0.len()), format!("k{}", rng.u8(..)));
+        let at = rng.usize(..self.0.len());
+        let key = format!("k{}", rng.u8(..));
         let steps =
             Vec::from_iter((0..12).map(|_| pick_from_list(rng, STEPS).replace('@', &format!("k{}", rng.u8(..)))));
         self.compare(at, &steps.join("|"));

@@ -72,8 +72,8 @@ struct ValkeyAndCluster {
 
 impl ValkeyAndCluster {
     fn new(valkey: SocketAddr, nodes: &[SocketAddr]) -> Self {
-        let (mut valkey, mut nodes) =
-            (Wire::connect_resp3(valkey).0, Vec::from_iter(nodes.iter().map(|addr| Wire::connect_resp3(*addr).0)));
+        let mut valkey = Wire::connect_resp3(valkey).0;
+        let mut nodes = Vec::from_iter(nodes.iter().map(|addr| Wire::connect_resp3(*addr).0));
         let [digest, _] = [&mut valkey, &mut nodes[0]].map(|wire| {
             wire.query(&["FUNCTION", "LOAD", LIBRARY]);
             wire.query_text(&format!("SCRIPT LOAD {SCRIPT}"))

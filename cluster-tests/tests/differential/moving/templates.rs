@@ -112,7 +112,8 @@ pub(super) fn random_pipeline(rng: &mut Rng, digest: &str, is_whole: bool) -> Ve
 }
 
 fn fill_template(template: &str, rng: &mut Rng, digest: &str) -> String {
-    let (mut parts, tag) = (template.split('$'), rng.usize(..HASH_TAGS));
+    let mut parts = template.split('$');
+    let tag = rng.usize(..HASH_TAGS);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |line, part| {
         let (kind, rest) = part.split_at(1);

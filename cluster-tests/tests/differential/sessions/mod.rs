@@ -265,7 +265,8 @@ impl SessionComparer {
         is_closed: bool,
         may_invalidate_more: bool,
     ) -> Result<(Received, Received), String> {
-        let (reference, subject) = (&mut self.valkey.clients[at], &mut self.rondache.clients[at]);
+        let reference = &mut self.valkey.clients[at];
+        let subject = &mut self.rondache.clients[at];
         for client in [&mut *reference, &mut *subject] {
             match is_closed {
                 true => while client.receive() {},

@@ -118,7 +118,8 @@ pub fn decode_release(payload: &[u8]) -> Result<u64, ForwardError> {
 /// The payload has the wrong length.
 pub fn decode_unblock(payload: &[u8]) -> Result<(u64, bool), ForwardError> {
     let mut reader = Reader(payload);
-    let (client, with_error) = (reader.u64()?, reader.u8()? != 0);
+    let client = reader.u64()?;
+    let with_error = reader.u8()? != 0;
     reader.expect_end().map(|()| (client, with_error))
 }
 

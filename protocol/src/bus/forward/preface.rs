@@ -38,7 +38,8 @@ impl Preface {
     /// The payload is cut short.
     pub fn decode(payload: &[u8]) -> Result<Self, ForwardError> {
         let mut reader = Reader(payload);
-        let (turn, ip) = (reader.u64()?, Ipv6Addr::from_bits(u128::from_le_bytes(reader.array()?)));
+        let turn = reader.u64()?;
+        let ip = Ipv6Addr::from_bits(u128::from_le_bytes(reader.array()?));
         let addr = SocketAddr::new(IpAddr::V6(ip).to_canonical(), u16::from_le_bytes(reader.array()?));
         let name_len = reader.u8()?;
         let name = String::from_utf8_lossy(reader.take(name_len.into())?).into_owned();

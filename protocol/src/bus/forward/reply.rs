@@ -143,7 +143,8 @@ impl<'a> Reply<'a> {
     /// The payload is cut short, or its length does not match the table.
     pub fn decode(payload: &'a [u8]) -> Result<Self, ForwardError> {
         let mut reader = Reader(payload);
-        let (id, count) = (reader.u64()?, reader.u32()? as usize);
+        let id = reader.u64()?;
+        let count = reader.u32()? as usize;
         let table_len = count.checked_mul(STATUS_ROW_LEN).ok_or(ForwardError::CutShort)?;
         let table = reader.take(table_len)?;
         let reply = Self { id, table, replies: reader.0 };
@@ -163,8 +164,11 @@ impl<'a> Reply<'a> {
     /// `None`: the table of statuses is incomplete, too.
     #[must_use]
     pub fn complete_with(beginning: &'a [u8], error: &[u8]) -> Option<Vec<u8>> {
-        let (mut reader, mut payload, mut from) = (Reader(beginning), Vec::new(), 0);
-        let (id, count) = (reader.u64().ok()?, reader.u32().ok()? as usize);
+        let mut reader = Reader(beginning);
+        let mut payload = Vec::new();
+        let mut from = 0;
+        let id = reader.u64().ok()?;
+        let count = reader.u32().ok()? as usize;
         let reply = Self { id, table: reader.take(count.checked_mul(STATUS_ROW_LEN)?).ok()?, replies: reader.0 };
         let mut encoder = ReplyEncoder::begin(&mut payload, id, count);
         for (status, len) in reply.statuses_and_lens() {

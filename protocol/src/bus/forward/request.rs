@@ -182,13 +182,15 @@ impl<'a> ForwardFrame<'a> {
     /// The payload is cut short.
     pub fn decode(payload: &'a [u8]) -> Result<Self, ForwardError> {
         let mut reader = Reader(payload);
-        let (id, origin) = (reader.u64()?, reader.u64()?);
+        let id = reader.u64()?;
+        let origin = reader.u64()?;
         Ok(Self { id, origin, groups: reader.0 })
     }
 
     /// The groups in order. The iterator ends after the first error.
     pub fn groups(&self) -> impl Iterator<Item = Result<RequestGroup<'a>, ForwardError>> + use<'a> {
-        let (mut reader, origin) = (Reader(self.groups), self.origin);
+        let mut reader = Reader(self.groups);
+        let origin = self.origin;
         std::iter::from_fn(move || {
             if reader.0.is_empty() {
                 return None;
@@ -213,7 +215,9 @@ impl<'a> ForwardFrame<'a> {
 fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<RequestGroup<'a>, ForwardError> {
     let [db, flags] = reader.array()?;
     let count = reader.array().map(u16::from_le_bytes)?;
-    let (age_ms, client, number) = (reader.u32()?, reader.u64()?, reader.u64()?);
+    let age_ms = reader.u32()?;
+    let client = reader.u64()?;
+    let number = reader.u64()?;
     let len = reader.u32()? as usize;
     let mut body = Reader(reader.take(len)?);
     let user = if db & flag::USER != 0 { body.u64()? } else { 0 };

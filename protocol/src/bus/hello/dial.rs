@@ -53,7 +53,9 @@ impl Dialer {
         let mut noise = start_noise_handshake(&self.local.key, opening, false)?;
         let mut said = [0; HELLO_LEN_MAX];
         noise.read_message(ephemeral, &mut said).map_err(|_| not_rondache)?;
-        let (purpose, cluster, from) = (self.purpose, self.local.cluster, self.local.identity);
+        let purpose = self.purpose;
+        let cluster = self.local.cluster;
+        let from = self.local.identity;
         let body = codec::encode(&HelloBody { version, purpose, cluster, from, padding: padding() });
         // Encoding `body` cannot have failed: it is far shorter than `MESSAGE_LEN_MAX`.
         let len = noise.write_message(&body.unwrap_or_default(), &mut said)?;

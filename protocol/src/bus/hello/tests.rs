@@ -76,7 +76,8 @@ fn dialer_of_version_3_is_understood() {
     let key = blake3::derive_key("rondache v1 bus handshake", b"\x04\0\0\0\0\0\0\0shops");
     let builder = Builder::new("Noise_NNpsk2_25519_AESGCM_SHA256".parse().unwrap());
     let mut noise = builder.psk(2, &key).unwrap().prologue(opening).unwrap().build_responder().unwrap();
-    let (mut plain, mut sealed) = (vec![0; RECORD_LEN_MAX], vec![0; RECORD_LEN_MAX]);
+    let mut plain = vec![0; RECORD_LEN_MAX];
+    let mut sealed = vec![0; RECORD_LEN_MAX];
     noise.read_message(ephemeral, &mut plain).unwrap();
     let len = noise.write_message(&[3, 2, 1, 9, 7, 3, 0], &mut sealed).unwrap();
     let (peer, answer, records) =
@@ -112,7 +113,8 @@ fn connection_is_encrypted_if_there_is_a_secret() {
     };
     assert!(ends("").iter().all(|(_, records)| records.is_none()));
     let [(_, Some(mut dialling)), (_, Some(mut accepting))] = ends("s") else { panic!("in clear") };
-    let (mut sealed, mut opened) = (vec![0; RECORD_LEN_MAX], vec![0; RECORD_LEN_MAX]);
+    let mut sealed = vec![0; RECORD_LEN_MAX];
+    let mut opened = vec![0; RECORD_LEN_MAX];
     // More messages than one encryption key may be used for, so both sides change the key.
     for number in 0..70_000_u32 {
         let payload = number.to_le_bytes();

@@ -313,8 +313,10 @@ fn read_write_with_reply<'a>(reader: &mut Reader<'a>) -> Result<WriteWithReply<'
 
 fn read_effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, ReplicateError> {
     let flags = reader.u8()?;
-    let (slot, db) = (reader.slot()?, reader.u8()?);
-    let (at, now_ms) = (read_position(reader)?, reader.u64()?);
+    let slot = reader.slot()?;
+    let db = reader.u8()?;
+    let at = read_position(reader)?;
+    let now_ms = reader.u64()?;
     let write = if flags & HAS_WRITE != 0 { Some(read_write_with_reply(reader)?) } else { None };
     let words = EffectWords::new(std::mem::take(&mut reader.0))?;
     Ok(Effect { head: EffectHead { slot, at, db, now_ms, write }, words })
@@ -322,7 +324,9 @@ fn read_effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, ReplicateError
 
 fn read_key_record<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, ReplicateError> {
     let flags = reader.u8()?;
-    let (slot, db, epoch) = (reader.slot()?, reader.u8()?, reader.u64()?);
+    let slot = reader.slot()?;
+    let db = reader.u8()?;
+    let epoch = reader.u64()?;
     let deadline_ms = if flags & HAS_DEADLINE != 0 { Some(reader.u64()?) } else { None };
     let access = reader.u32()?;
     let key = reader.length_prefixed_bytes()?;
@@ -331,7 +335,9 @@ fn read_key_record<'a>(reader: &mut Reader<'a>) -> Result<KeyRecord<'a>, Replica
 }
 
 fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>, ReplicateError> {
-    let (slot, at, epochs) = (reader.slot()?, read_position(reader)?, reader.u8()?);
+    let slot = reader.slot()?;
+    let at = read_position(reader)?;
+    let epochs = reader.u8()?;
     if usize::from(epochs) > HISTORY_EPOCHS_MAX {
         return Err(ReplicateError::Field(kind::FILL_BEGIN));
     }
@@ -340,7 +346,9 @@ fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>
     if reader.is_empty() {
         return Ok(SlotCopyStart { slot, at, history, dropped_at, rejoin: None });
     }
-    let (from, row, mut keys) = (read_position(reader)?, reader.length_prefixed_bytes()?, Vec::new());
+    let from = read_position(reader)?;
+    let row = reader.length_prefixed_bytes()?;
+    let mut keys = Vec::new();
     while !reader.is_empty() {
         keys.push((reader.u8()?, reader.u32()?));
     }
@@ -350,7 +358,11 @@ fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>
 fn read_changes(reader: &mut Reader<'_>) -> Result<Vec<Change>, ReplicateError> {
     let mut changes = Vec::new();
     while !reader.is_empty() {
-        let (hash, seq, age_ms, db, number) = (reader.u64()?, reader.u64()?, reader.u32()?, reader.u8()?, reader.u8()?);
+        let hash = reader.u64()?;
+        let seq = reader.u64()?;
+        let age_ms = reader.u32()?;
+        let db = reader.u8()?;
+        let number = reader.u8()?;
         let kind =
             [Kind::Absent, Kind::Edit, Kind::Replace, Kind::Flush].into_iter().find(|kind| *kind as u8 == number);
         changes.push(Change { hash, seq, age_ms, db, kind: kind.ok_or(ReplicateError::Field(kind::CHANGES))? });

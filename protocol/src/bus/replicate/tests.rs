@@ -45,8 +45,8 @@ fn start_of_a_copy_is_decoded_unchanged() {
     let at = SlotPosition { epoch: 8, seq: 7 };
     let history = crate::bus::changes::EpochHistory(vec![at, SlotPosition { epoch: 1, seq: 0 }]);
     for rejoin in [None, Some(PartialCopy { from: at, keys: vec![(0, 5), (15, u32::MAX)], row: b"row" })] {
-        let (fill, mut buf) =
-            (SlotCopyStart { slot: 9, at, history: history.clone(), dropped_at: 3, rejoin }, Vec::new());
+        let fill = SlotCopyStart { slot: 9, at, history: history.clone(), dropped_at: 3, rejoin };
+        let mut buf = Vec::new();
         put_slot_copy_start(&mut buf, &fill);
         assert_eq!(decode(&buf), [Record::FillBegin(Box::new(fill))]);
     }

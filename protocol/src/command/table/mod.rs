@@ -50,7 +50,8 @@ const FAMILIES: [&[CommandSpec]; 18] = [
 pub const COUNT: usize = count_commands();
 
 const fn count_commands() -> usize {
-    let (mut count, mut family) = (0, 0);
+    let mut count = 0;
+    let mut family = 0;
     while family < FAMILIES.len() {
         count += FAMILIES[family].len();
         family += 1;
@@ -63,7 +64,8 @@ pub(super) static COMMANDS: [CommandSpec; COUNT] = concat_families();
 
 const fn concat_families() -> [CommandSpec; COUNT] {
     let mut commands = [CommandSpec::new("", 0, Group::Generic, ""); COUNT];
-    let (mut filled, mut family) = (0, 0);
+    let mut filled = 0;
+    let mut family = 0;
     while family < FAMILIES.len() {
         let mut index = 0;
         while index < FAMILIES[family].len() {
@@ -78,7 +80,8 @@ const fn concat_families() -> [CommandSpec; COUNT] {
 
 /// The index of the command with exactly this name.
 pub(super) const fn index_of(name: &str) -> u16 {
-    let (mut before, mut family) = (0, 0);
+    let mut before = 0;
+    let mut family = 0;
     while family < FAMILIES.len() {
         let mut index = 0;
         while index < FAMILIES[family].len() {

@@ -10,7 +10,9 @@ fn decode_in_pieces(stream: &[u8], cuts: &[usize], limits: &ReplyLimits) -> (Vec
     let mut ends: Vec<usize> = cuts.iter().map(|cut| *cut % (stream.len() + 1)).collect();
     ends.push(stream.len());
     ends.sort_unstable();
-    let (mut values, mut buf, mut fed) = (Vec::new(), Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut buf = Vec::new();
+    let mut fed = 0;
     for end in ends {
         buf.extend_from_slice(&stream[fed..end]);
         fed = end;

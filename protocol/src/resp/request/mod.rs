@@ -280,7 +280,8 @@ impl RequestParser {
     #[inline(always)]
     fn take_short_bulks(&self, rest: &[u8], base: usize, place: &mut Cursor, args: &mut Vec<ArgRange>) {
         let bulk_len_max = self.limits.bulk_len_max;
-        let (mut pos, mut left) = (place.pos, place.args_left);
+        let mut pos = place.pos;
+        let mut left = place.args_left;
         let mut unread = rest.get(pos..).unwrap_or_default();
         while left > 0 {
             let Some((len, header_len)) = parse_short_header(b'$', unread) else { break };

@@ -8,8 +8,10 @@ type Request = Vec<Vec<u8>>;
 fn parse_in_pieces(stream: &[u8], cuts: &[usize], limits: &RequestLimits) -> (Vec<Request>, Option<ProtocolError>) {
     const JUNK: &[u8] = b"*1\r\n";
     let mut parser = RequestParser::new(limits.clone());
-    let (mut buf, mut from) = (JUNK.to_vec(), JUNK.len());
-    let (mut requests, mut args) = (Vec::new(), Vec::new());
+    let mut buf = JUNK.to_vec();
+    let mut from = JUNK.len();
+    let mut requests = Vec::new();
+    let mut args = Vec::new();
     let mut fed = 0;
     let ends = cuts.iter().map(|cut| *cut % (stream.len() + 1)).chain([stream.len()]);
     let mut ends: Vec<usize> = ends.collect();
@@ -203,7 +205,8 @@ proptest! {
     #[test]
     fn memory_stays_proportional_to_received_bytes(stream in prop::collection::vec(any::<u8>(), 0..600)) {
         let mut parser = RequestParser::default();
-        let (mut from, mut args) = (0, Vec::new());
+        let mut from = 0;
+        let mut args = Vec::new();
         while let Ok(ParseStep::Request { end, .. } | ParseStep::Inline { end, .. }) = parser.next(&stream, from, &mut args) {
             prop_assert!(end > from && end <= stream.len());
             from = end;
@@ -228,7 +231,9 @@ fn every_wrong_byte_in_a_line_end_is_refused() {
 fn end_of_a_discarded_request_is_found_however_it_is_cut() {
     let request = format!("*3\r\n$3\r\nSET\r\n$0\r\n\r\n$120\r\n{}\r\n", "\r\n$1".repeat(30));
     for len in 1..request.len() {
-        let (mut parser, mut buf, mut ends) = (RequestParser::default(), Vec::new(), Vec::new());
+        let mut parser = RequestParser::default();
+        let mut buf = Vec::new();
+        let mut ends = Vec::new();
         for (nth, piece) in request.as_bytes().chunks(len).enumerate() {
             buf.extend_from_slice(piece);
             match parser.next(&buf, 0, &mut Vec::new()).unwrap() {

@@ -26,7 +26,8 @@ impl<'a> Call<'a> {
     /// A call by a client that has selected `db`.
     #[inline]
     pub fn new(index: u16, args: &'a dyn Arguments, db: usize) -> Self {
-        let (spec, slot) = (command::spec(index), index);
+        let spec = command::spec(index);
+        let slot = index;
         let mut call = Self { index, spec, slot, args, db };
         if !spec.subcommands.is_empty()
             && let Some((place, subcommand)) = spec.subcommand(args.get(1))

@@ -20,7 +20,8 @@ pub fn load(path: &str, all_channels: bool, before: &Users) -> Result<Users, Str
 
 fn parse_users(text: &str, path: &str, all_channels: bool, before: &Users) -> Result<Users, String> {
     let mut users = Users::with_only_default(before.default_user().clone());
-    let (mut names, mut errors) = (BTreeSet::new(), String::new());
+    let mut names = BTreeSet::new();
+    let mut errors = String::new();
     for (line, number) in text.lines().zip(1..).filter(|(line, _)| !line.trim().is_empty()) {
         match add_user_from_line(line, path, number, all_channels, &mut users) {
             Ok(name) if !names.insert(name) => {
@@ -49,7 +50,9 @@ fn add_user_from_line<'a>(
     users: &mut Users,
 ) -> Result<&'a str, String> {
     let mut words = line.trim().splitn(3, ' ');
-    let (keyword, name, rules) = (words.next(), words.next(), words.next().unwrap_or_default());
+    let keyword = words.next();
+    let name = words.next();
+    let rules = words.next().unwrap_or_default();
     let Some(name) = name.filter(|_| keyword == Some("user")) else {
         return Err(format!("{path}:{number} should start with user keyword followed by the username. "));
     };

@@ -176,7 +176,8 @@ impl Selector {
 
     #[inline]
     fn check_keys(&self, call: &Call<'_>) -> Result<(), Denial> {
-        let (spec, args) = (call.spec, call.args);
+        let spec = call.spec;
+        let args = call.args;
         if let ([only], true, KeyFinder::Specs) = (spec.keys, spec.single_key, spec.finder) {
             let index = usize::from(spec.first_key.unsigned_abs());
             let is_allowed = only.access.contains(KeyAccess::NOT_KEY) || self.allows_key(args.get(index), only.access);

@@ -45,7 +45,8 @@ pub(crate) fn write(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Res
 
 /// Counters of this node's work for the cluster.
 pub(crate) fn write_cluster_counters(out: &mut MetricsWriter, cluster: &Cluster) -> fmt::Result {
-    let (gossip, copies) = (&cluster.gossip_stats, &cluster.replication_stats);
+    let gossip = &cluster.gossip_stats;
+    let copies = &cluster.replication_stats;
     let datagrams = [
         ("sent", gossip.get(GossipCount::DatagramsSent)),
         ("received", gossip.get(GossipCount::DatagramsReceived)),

@@ -123,7 +123,8 @@ fn write_memory_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
         "Published messages that another node did not get.",
         node.hub.broadcasts.lost_message_count(),
     )?;
-    let (savings, compaction) = (node.store.savings(), &node.memory.compaction);
+    let savings = node.store.savings();
+    let compaction = &node.memory.compaction;
     out.gauge("compressed_values", "Values that are compressed, those of replicas included.", savings.values)?;
     out.gauge("compression_saved_bytes", "The bytes that those values would need more.", savings.saved_bytes())?;
     out.counter("defrag_moved_blocks", "Blocks moved out of partly empty pages.", compaction.moved_blocks())?;
@@ -150,7 +151,8 @@ fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
             report.load_p99_ms as f64 / 1e3
         }),
     ];
-    let (settings, now_ms) = (node.settings.load(), clock::unix_ms());
+    let settings = node.settings.load();
+    let now_ms = clock::unix_ms();
     let report = |rule: &Rule| (show_prefix(&rule.prefix), rule.report(now_ms));
     let reports: Vec<(String, Report)> = settings.shield.iter().map(report).collect();
     for (name, help, of) in counters {

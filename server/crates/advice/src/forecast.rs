@@ -114,8 +114,11 @@ impl Timeline {
     /// The time in which the most keys that are read expire beyond `rate_per_s`, by Kadane's search for the maximum
     /// subarray.
     fn densest_span_ms(&self, rate_per_s: f64) -> Option<RangeInclusive<u64>> {
-        let (mut best, mut best_surplus) = (None, SURPLUS_SAMPLES_MIN);
-        let (mut surplus, mut from_ms, mut last_ms) = (0.0, 0, 0);
+        let mut best = None;
+        let mut best_surplus = SURPLUS_SAMPLES_MIN;
+        let mut surplus = 0.0;
+        let mut from_ms = 0;
+        let mut last_ms = 0;
         for Sample { key, weight, .. } in self.samples.iter().filter(|sample| sample.load_ms.is_some()) {
             surplus -= rate_per_s / weight * (key.due_ms - last_ms) as f64 / 1000.0;
             if surplus <= 0.0 {
@@ -255,7 +258,8 @@ fn find_avalanches<'a>(
     let parts = Vec::from_iter(parts);
     let mut families = BTreeMap::<&str, Vec<&Expirations>>::new();
     parts.iter().for_each(|part| families.entry(&part.prefix).or_default().push(part));
-    let (mut avalanches, mut calm) = (Vec::new(), Vec::new());
+    let mut avalanches = Vec::new();
+    let mut calm = Vec::new();
     for (prefix, parts) in families {
         match avalanche_of(&parts, loads_per_s_min) {
             Some(avalanche) => avalanches.push(Avalanche { prefix: prefix.to_owned(), ..avalanche }),

@@ -327,7 +327,8 @@ impl Advice {
     /// advice texts stay empty.
     pub fn predict(shape: ClusterShape, members: &[NodeObservation]) -> Self {
         let sum = |of: fn(&NodeObservation) -> u64| members.iter().map(of).fold(0, u64::saturating_add);
-        let (hits, reads) = (sum(|it| it.hits), sum(|it| it.hits.saturating_add(it.misses)));
+        let hits = sum(|it| it.hits);
+        let reads = sum(|it| it.hits.saturating_add(it.misses));
         let is_limited = members.iter().all(|member| member.limit_bytes > 0);
         let mut advice = Self {
             window_s: members.iter().map(|member| member.window_ms / 1000).max().unwrap_or(0),
@@ -344,7 +345,8 @@ impl Advice {
             ..Self::default()
         };
         if reads < PREDICTION_READS_MIN {
-            let (seen, wanted) = (format_count(reads), format_count(PREDICTION_READS_MIN));
+            let seen = format_count(reads);
+            let wanted = format_count(PREDICTION_READS_MIN);
             advice.lacking =
                 Some(format!("Not enough data yet: {seen} of {wanted} reads since the size last changed."));
         } else if advice.evicted_keys > 0 && sum(|it| it.simulated.keys) < SAMPLED_KEYS_MIN {
@@ -362,7 +364,9 @@ impl Advice {
     fn predict_scenarios(&self, shape: ClusterShape, members: &[NodeObservation]) -> Vec<Scenario> {
         let sum = |of: &dyn Fn(&NodeObservation) -> u64| members.iter().map(|member| of(member) as f64).sum::<f64>();
         let simulated = |size: ScenarioSize| sum(&|member| member.simulated.misses[size as usize]);
-        let (reads, misses, now) = (self.reads as f64, sum(&|member| member.misses), simulated(ScenarioSize::Now));
+        let reads = self.reads as f64;
+        let misses = sum(&|member| member.misses);
+        let now = simulated(ScenarioSize::Now);
         let calibration = ((misses + 1.0) / (now + 1.0)).clamp(1.0 / CALIBRATION_FACTOR_MAX, CALIBRATION_FACTOR_MAX);
         let reads_per_s: f64 =
             members.iter().map(|it| (it.hits as f64 + it.misses as f64) * 1000.0 / it.window_ms.max(1000) as f64).sum();
@@ -421,7 +425,8 @@ impl Advice {
         let hits = self.hit_ratio.unwrap_or(0.0) * self.reads as f64;
         let scale =
             |real: f64, of: fn(&sample::Family) -> u64| real / merged.values().map(of).sum::<u64>().max(1) as f64;
-        let (per_hit, per_miss) = (scale(hits, |it| it.hits), scale(self.reads as f64 - hits, |it| it.misses));
+        let per_hit = scale(hits, |it| it.hits);
+        let per_miss = scale(self.reads as f64 - hits, |it| it.misses);
         let family = |(prefix, family): (&&str, &sample::Family)| KeyFamilyStats {
             name: format!("{prefix}*"),
             keys: family.keys,

@@ -85,10 +85,8 @@ fn is_worthwhile_gain(from: &Scenario, to: &Scenario) -> bool {
 fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'_>) -> Vec<Recommendation> {
     let gaining = |size| advice.scenario_for(size).filter(|other| is_worthwhile_gain(now, other));
     let effect = |other: &Scenario| {
-        let (hits, loads) = (
-            [now, other].map(|it| format_percent(it.hit_ratio)),
-            [now, other].map(|it| format_count(it.loads_per_s.round() as u64)),
-        );
+        let hits = [now, other].map(|it| format_percent(it.hit_ratio));
+        let loads = [now, other].map(|it| format_count(it.loads_per_s.round() as u64));
         format!(
             "would raise hits from {} to {}, and lower the origin's loads from {} to {} a second",
             hits[0], hits[1], loads[0], loads[1]
@@ -99,7 +97,9 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'
             advice.memory_bytes as f64 * size.memory_factor() / advice.nodes.max(1) as f64 / f64::from(1 << 20);
         Some(AdvisedCommand::set_maxmemory(mebibytes.ceil() as u64))
     };
-    let (mut all, join, hint) = (Vec::new(), Some(AdvisedCommand::Join(reader.join_flags.clone())), reader.join_hint);
+    let mut all = Vec::new();
+    let join = Some(AdvisedCommand::Join(reader.join_flags.clone()));
+    let hint = reader.join_hint;
     if let Some(other) = gaining(ScenarioSize::OneMore) {
         all.push(recommendation(
             Severity::Warn,
@@ -198,7 +198,8 @@ fn stampede_advice(family: &KeyFamilyStats, reader: &ReportContext<'_>) -> Optio
     if !prefix.contains(char::is_alphabetic) || suggests_other_than_cached_values(prefix.as_bytes()) {
         return None;
     }
-    let (count, plural) = (format_count(family.stampedes), if family.stampedes == 1 { "" } else { "s" });
+    let count = format_count(family.stampedes);
+    let plural = if family.stampedes == 1 { "" } else { "s" };
     let gain = if family.keys_without_ttl > family.keys / 2 {
         "Most of these keys have no TTL, so a rule can only let clients wait for the load of a missing key."
     } else {
@@ -239,7 +240,8 @@ fn sessions_below<'a>(prefix: &str, reader: &ReportContext<'a>) -> Option<&'a st
 fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Recommendation> {
     let share = |keys: u64| keys as f64 / family.keys.max(1) as f64;
     let start = format!("{} takes {}", family_display_name(family), format_bytes(family.bytes));
-    let (unread, lasting) = (share(family.keys_never_read), share(family.keys_without_ttl));
+    let unread = share(family.keys_never_read);
+    let lasting = share(family.keys_without_ttl);
     if advice.window_s >= WARM_UP_S && unread > 0.8 && family.hits < family.keys {
         let text = format!(
             "{start}, and {:.0} % of these keys were never read. A short TTL would free memory.",

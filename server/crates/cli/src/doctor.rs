@@ -44,7 +44,8 @@ pub enum DoctorError {
 /// The node cannot be asked, or there are problems.
 pub fn run(target: &Target) -> Result<(), DoctorError> {
     let (mut client, target) = Client::connect_or_find_demo(target)?;
-    let (status, target) = (client.status()?, &target);
+    let status = client.status()?;
+    let target = &target;
     let mut found: Vec<(String, Problem)> =
         diagnose_cluster(&status).into_iter().map(|problem| ("cluster".to_owned(), problem)).collect();
     let mut hints = BTreeSet::from_iter(status.hints.iter().cloned());

@@ -219,7 +219,8 @@ pub fn parse(
         }
         Some(("secret", _)) => Invocation::Secret,
         Some(("completions", matches)) => {
-            let (shell, mut script) = (matches.get_one("shell").copied().unwrap_or(Shell::Bash), Vec::new());
+            let shell = matches.get_one("shell").copied().unwrap_or(Shell::Bash);
+            let mut script = Vec::new();
             clap_complete::generate(shell, &mut clap_command(), "rondache", &mut script);
             Invocation::Print(script)
         }

@@ -102,7 +102,8 @@ fn call(target: &Target, words: &[String]) -> Result<String, ClientError> {
 
 /// Sends a command to each live member, also after it has failed at one. Sends nothing unless the flags for TLS fit all.
 fn call_all(target: &Target, words: &[String]) -> Result<(), ClientError> {
-    let (status, mut failed) = (Client::connect(target)?.status()?, Vec::new());
+    let status = Client::connect(target)?.status()?;
+    let mut failed = Vec::new();
     let members = status.members.iter().filter(|member| !member.state.is_gone());
     let target_of = |member| if status.me() == Some(member) { Ok(target.clone()) } else { target.at_member(member) };
     let targets: Vec<Target> = members.clone().map(target_of).collect::<Result<_, _>>()?;
@@ -118,7 +119,8 @@ fn call_all(target: &Target, words: &[String]) -> Result<(), ClientError> {
 fn leave(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let mut client = Client::connect(target)?;
     client.query(&["RONDACHE", "LEAVE"])?;
-    let (began, mut told) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut told = None;
     loop {
         if began.elapsed() >= timeout {
             return Err(ClientError::TimedOut(format!("{} is still leaving", target.node)));
@@ -147,13 +149,15 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     running.retain(|member| !member.state.is_gone());
     let is_running =
         |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, STATUS_POLL_INTERVAL).is_ok();
-    let (count, are_visible) = (running.len() as u64, running.iter().all(is_running));
+    let count = running.len() as u64;
+    let are_visible = running.iter().all(is_running);
     // Ignore a broken connection: the only node of a cluster may exit before it replies.
     client
         .query(&["RONDACHE", "STOP"])
         .map(drop)
         .or_else(|error| if error.is_unreachable() { Ok(()) } else { Err(error) })?;
-    let (began, mut told) = (Instant::now(), None::<Instant>);
+    let began = Instant::now();
+    let mut told = None::<Instant>;
     while !running.is_empty() {
         let names = Vec::from_iter(running.iter().map(|member| member.name.as_str())).join(", ");
         if began.elapsed() >= timeout {

@@ -59,7 +59,8 @@ fn wrap(line: &str, columns: usize) -> String {
 
 /// Reads a line from standard input. A terminal gets a prompt, and does not show the line.
 pub(crate) fn ask_password() -> io::Result<String> {
-    let (input, mut line) = (io::stdin(), String::new());
+    let input = io::stdin();
+    let mut line = String::new();
     let shown = termios::tcgetattr(&input).ok();
     if let Some(mut hidden) = shown.clone() {
         write!(io::stderr(), "Password: ")?;

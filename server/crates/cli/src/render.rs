@@ -32,8 +32,8 @@ pub fn status(status: &ClusterStatus, target: &Target) -> String {
         0.0 => writeln!(text, "hit ratio: no reads yet"),
         all => writeln!(text, "hit ratio: {:.1} % of {all} reads since the nodes started", hits / all * 100.0),
     };
-    let (version, highest) =
-        (status.cluster_version, status.known_members().map(|(_, member)| member.cluster_version_max));
+    let version = status.cluster_version;
+    let highest = status.known_members().map(|(_, member)| member.cluster_version_max);
     let _ = match highest.min().filter(|common| *common > version) {
         _ if version == 0 => Ok(()),
         Some(common) => match status.upgrade_delay_ms {
@@ -116,7 +116,8 @@ fn wrap_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [
             |row: &[String; LEN]| array::from_fn(|at| if is_shown(at) { row[at].clone() } else { String::new() });
         format_table(heads, rows.iter().map(cells))
     };
-    let (mut text, mut first) = (String::new(), REPEATED_COLUMNS);
+    let mut text = String::new();
+    let mut first = REPEATED_COLUMNS;
     for column in (REPEATED_COLUMNS + 1..LEN).filter(|column| rows.iter().any(|row| !row[*column].is_empty())) {
         if part(first..column + 1).lines().any(|line| line.chars().count() > LINE_LEN_MAX) {
             text.push_str(&part(first..column));

@@ -18,7 +18,8 @@ mod tests {
 
     #[test]
     fn secrets_are_long_enough_and_unique() {
-        let (one, other) = (generate().unwrap(), generate().unwrap());
+        let one = generate().unwrap();
+        let other = generate().unwrap();
         assert!(one.len() >= SECRET_LEN_MIN && one != other);
     }
 }

@@ -63,7 +63,8 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
 
 /// Polls until the cluster is healthy. Retries transient errors, because the node may still be starting.
 fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientError> {
-    let (began, mut told) = (Instant::now(), String::new());
+    let began = Instant::now();
+    let mut told = String::new();
     let time_left = || timeout.saturating_sub(began.elapsed());
     while let Some(trouble) = unhealthy_reason(target, time_left().max(REPLY_TIMEOUT_MIN))? {
         if began.elapsed() >= timeout {
@@ -81,7 +82,8 @@ fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientEr
 /// Asks the node once why the cluster is unhealthy. `None`: it is healthy. Uses a thread, so that `timeout` covers all
 /// steps: resolving, connecting, login and the reply.
 fn unhealthy_reason(target: &Target, timeout: Duration) -> Result<Option<String>, ClientError> {
-    let ((sender, reply), asked) = (mpsc::sync_channel(1), target.clone());
+    let (sender, reply) = mpsc::sync_channel(1);
+    let asked = target.clone();
     thread::spawn(move || {
         let _ = sender.send(Client::connect_or_find_demo(&asked).and_then(|(mut client, _)| client.status()));
     });

@@ -25,7 +25,8 @@ pub(crate) fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnect
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, error))
     };
     let mut roots = RootCertStore::empty();
-    let (authorities, file) = (certificates(&tls.authorities)?, tls.authorities.display().to_string());
+    let authorities = certificates(&tls.authorities)?;
+    let file = tls.authorities.display().to_string();
     roots.add_parsable_certificates(authorities.iter().cloned());
     let provider = Arc::new(ring::default_provider());
     let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();

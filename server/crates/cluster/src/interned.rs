@@ -47,9 +47,12 @@ mod tests {
 
     #[test]
     fn each_value_in_use_is_stored_once() {
-        let (mut interned, mut plain, mut rng) = (Interned::new(8), [0_u8; 8], fastrand::Rng::with_seed(1));
+        let mut interned = Interned::new(8);
+        let mut plain = [0_u8; 8];
+        let mut rng = fastrand::Rng::with_seed(1);
         for _ in 0..1000 {
-            let (slot, value) = (rng.u16(..8), rng.u8(..6));
+            let slot = rng.u16(..8);
+            let value = rng.u8(..6);
             interned.set(slot, value);
             plain[usize::from(slot)] = value;
             assert!((0..8).map(|slot| *interned.get(slot)).eq(plain));

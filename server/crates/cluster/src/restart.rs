@@ -100,7 +100,8 @@ impl SnapshotHeader {
     /// Whether the sender of `offer` has stopped without leaving its keys to this snapshot's members, either directly
     /// or through nodes that left after it. Undecided, and so `false`, while the offer of such a node is awaited.
     fn has_ended_apart(&self, offer: &Offer, offers: &[&Offer], awaits_offers: bool) -> bool {
-        let (mut successors, mut seen) = (offer.stayed.clone(), BTreeSet::new());
+        let mut successors = offer.stayed.clone();
+        let mut seen = BTreeSet::new();
         while let Some(run) = successors.pop() {
             let next = offers.iter().find(|offer| offer.served == Some(run));
             if self.members.iter().any(|member| member.dir_id == run.dir_id) || next.is_none() && awaits_offers {

@@ -8,7 +8,8 @@
 /// Takes at most `pattern.len() × text.len()` steps, and no recursion. Only the last `*` is ever retried, because
 /// everything before it has already matched as early as possible.
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
-    let (mut at, mut position) = (0, 0);
+    let mut at = 0;
+    let mut position = 0;
     // The positions in the pattern and in the text just after the last `*`. After a mismatch, that `*` consumes one
     // more byte, and matching resumes from there.
     let mut retry: Option<(usize, usize)> = None;
@@ -98,7 +99,8 @@ fn match_char_class(set: &[u8], byte: u8, nocase: bool) -> (bool, usize) {
 
 /// Whether `byte` is between the two ends, which may be in either order.
 fn in_range(from: u8, to: u8, byte: u8, nocase: bool) -> bool {
-    let (low, high) = (from.min(to), from.max(to));
+    let low = from.min(to);
+    let high = from.max(to);
     if nocase {
         (low.to_ascii_lowercase()..=high.to_ascii_lowercase()).contains(&byte.to_ascii_lowercase())
     } else {

@@ -28,7 +28,8 @@ impl LongString {
     /// Creates a string from a copy of `bytes`.
     #[inline]
     pub fn copy_from_slice(bytes: &[u8]) -> Self {
-        let (mut pieces, mut rest) = (SmallVec::new(), bytes);
+        let mut pieces = SmallVec::new();
+        let mut rest = bytes;
         while !rest.is_empty() {
             let (piece, behind) = rest.split_at(next_piece_len(rest.len()));
             pieces.push(piece.to_vec());

@@ -307,7 +307,8 @@ mod tests {
 
     #[test]
     fn nodes_need_the_secret_except_on_one_machine_without_a_password() {
-        let (here, faraway) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([10, 0, 0, 1]));
+        let here = IpAddr::from([127, 0, 0, 1]);
+        let faraway = IpAddr::from([10, 0, 0, 1]);
         let mut settings = Settings { protected_mode: false, ..Settings::default() };
         settings.cluster.join = vec!["a:1".to_owned()];
         assert_eq!(

@@ -119,7 +119,8 @@ impl Settings {
 
     /// The addresses for clients of Sentinel. They use TLS if the node has any port with TLS.
     pub fn sentinel_addrs(&self) -> Vec<SocketAddr> {
-        let (main, port) = (self.client_ports(!self.tls_ports().main.is_empty()).main, self.cluster.sentinel_port);
+        let main = self.client_ports(!self.tls_ports().main.is_empty()).main;
+        let port = self.cluster.sentinel_port;
         main.iter().filter(|_| port != 0).map(|addr| SocketAddr::new(addr.ip(), port)).collect()
     }
 

@@ -178,8 +178,8 @@ fn read_file(path: &Path, base: &Path, depth: usize, directives: &mut Vec<Direct
         if words.get(1).is_some_and(|word| word == "=") {
             return Err(syntax("this is TOML, and a file whose name ends in .conf is read as a redis.conf"));
         }
-        let (name, origin) =
-            (words.remove(0).to_ascii_lowercase(), SettingSource::File { path: path.to_owned(), line });
+        let name = words.remove(0).to_ascii_lowercase();
+        let origin = SettingSource::File { path: path.to_owned(), line };
         add_or_expand_include(Directive { name, words, origin }, base, depth, directives)?;
     }
     Ok(())
@@ -264,7 +264,8 @@ pub(crate) fn finalize_settings(settings: &mut Settings) {
     if !settings.is_standalone_redis() {
         return;
     }
-    let (cluster, tls) = (&mut settings.cluster, &mut settings.tls);
+    let cluster = &mut settings.cluster;
+    let tls = &mut settings.tls;
     let for_clients = [&mut cluster.redirect_listen, &mut cluster.replica_listen, &mut tls.redirect_listen];
     for addrs in
         for_clients.into_iter().chain([&mut tls.replica_listen, &mut cluster.admin_listen, &mut cluster.bus_listen])
@@ -291,7 +292,8 @@ pub(crate) fn rewritten_conf_text(text: &str, started: &Settings, settings: &Set
     };
     let mut lines: Vec<String> = text.lines().filter(|line| !is_replaced(line)).map(str::to_owned).collect();
     for parameter in changed {
-        let (name, value) = (parameter.name, parameter.get(settings));
+        let name = parameter.name;
+        let value = parameter.get(settings);
         let is_plain =
             |byte: u8| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte) || byte == b' ' && !parameter.is_secret;
         let quoted = |line: &str| match line.bytes().all(is_plain) && !line.is_empty() {
@@ -398,7 +400,8 @@ mod tests {
 
     #[test]
     fn rewritten_file_keeps_other_lines_and_gives_the_same_settings() {
-        let (text, args) = ("# mine\nsave 1 1\nsave 2 2\nsyslog-enabled no\n", ["rondache", "redis.conf"]);
+        let text = "# mine\nsave 1 1\nsave 2 2\nsyslog-enabled no\n";
+        let args = ["rondache", "redis.conf"];
         let before = settings_from(&[("redis.conf", text)], &args).unwrap();
         let mut after = before.clone();
         for (name, value) in [("save", ""), ("timeout", "7"), ("requirepass", "a \"b")] {

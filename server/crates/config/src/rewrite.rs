@@ -27,7 +27,8 @@ const SECRET_FILE_MODE: u32 = 0o600;
 pub fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
     let text = std::fs::read_to_string(path)?;
     let rewritten = if settings.as_redis.is_some() {
-        let (base, args) = (Path::new(&settings.dir), ["redis-server".into(), path.into()]);
+        let base = Path::new(&settings.dir);
+        let args = ["redis-server".into(), path.into()];
         redis::rewritten_conf_text(
             &text,
             &Settings::from_sources_relative_to(base, args, []).map_err(io::Error::other)?,
@@ -60,7 +61,8 @@ fn replace_file_atomically(path: &Path, beside: &Path, text: &str, holds_secret:
 }
 
 fn rewritten_toml_text(text: &str, settings: &Settings) -> Result<String, TomlError> {
-    let (mut document, defaults) = (text.parse::<DocumentMut>()?, Settings::default());
+    let mut document = text.parse::<DocumentMut>()?;
+    let defaults = Settings::default();
     let mut named = Vec::new();
     for (name, item) in document.iter_mut() {
         let Some(parameter) = parameters::lookup(name.get()) else { continue };

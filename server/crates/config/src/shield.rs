@@ -212,8 +212,8 @@ pub fn with_rule(rules: &Rules, prefix: &str, options: Option<&str>) -> Result<R
 
 /// Parses `ttl-jitter-keys`, such as `all except session:`.
 pub(crate) fn read_jitter_keys(text: &str) -> Result<Rules, String> {
-    let (mut wanted, mut options) =
-        (Vec::<(Box<[u8]>, Options)>::new(), Options { lease_ms: Some(0), ..Options::default() });
+    let mut wanted = Vec::<(Box<[u8]>, Options)>::new();
+    let mut options = Options { lease_ms: Some(0), ..Options::default() };
     for word in text.split_ascii_whitespace() {
         match &*word.to_ascii_lowercase() {
             "except" => options.jitter_percent = 0,
@@ -268,7 +268,8 @@ fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
         return Ok(Box::default());
     }
     check_no_wildcard(word.as_bytes())?;
-    let (mut prefix, mut rest) = (Vec::new(), word);
+    let mut prefix = Vec::new();
+    let mut rest = word;
     while let Some((plain, escaped)) = rest.split_once('\\') {
         prefix.extend_from_slice(plain.as_bytes());
         let byte = escaped.strip_prefix('x').and_then(|hex| u8::from_str_radix(hex.get(..2)?, 16).ok());

@@ -129,7 +129,8 @@ impl Settings {
         args: impl IntoIterator<Item = OsString>,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
-        let (args, environment) = (Vec::from_iter(args), env::read(environment));
+        let args = Vec::from_iter(args);
+        let environment = env::read(environment);
         let mut settings = Self::default();
         let sources = match redis::CommandLine::parse_if_redis_style(&args, environment.file.as_deref()) {
             // With a Redis-style command line the file overrides the environment: a container image's default variables

@@ -134,7 +134,8 @@ pub fn refusal_cause(error: &str) -> Option<&'static str> {
 /// Advice that ends with a command, which signs the certificate in `file` again so that rustls accepts it. Without the
 /// file of an `authority` it is self-signed. Any `hosts` become its names. The command does not change `file`.
 pub fn signing_advice(file: &str, key: &str, authority: Option<&str>, hosts: &[&str]) -> String {
-    let (file, key) = (shell_word(file), shell_word(key));
+    let file = shell_word(file);
+    let key = shell_word(key);
     let (note, signer) = match authority {
         None => ("and let clients trust it".to_owned(), format!("-key {key}")),
         Some(path) => {

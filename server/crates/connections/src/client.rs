@@ -312,7 +312,8 @@ impl Client {
     /// or if its end was already requested.
     pub fn request_remote_unblock(&self, with_error: bool) -> bool {
         let wanted = if with_error { RemoteWait::EndAsError } else { RemoteWait::EndAsTimeout };
-        let (waiting, wanted) = (RemoteWait::Waiting as u8, wanted as u8);
+        let waiting = RemoteWait::Waiting as u8;
+        let wanted = wanted as u8;
         let is_told = self.remote_wait.compare_exchange(waiting, wanted, Ordering::AcqRel, Ordering::Relaxed).is_ok();
         if is_told {
             self.mailbox.wake_without_message();
@@ -515,8 +516,10 @@ pub fn write_client_list_line(out: &mut String, client: &Client, now_ms: u64, ru
     let (addr, local_addr) = client.display_addrs();
     let facts = client.facts().clone();
     let queued_bytes = facts.queued_bytes;
-    let (query_bytes, query_capacity) = (client.query.0.load(Relaxed), client.query.1.load(Relaxed));
-    let (messages, waiting_bytes) = (client.mailbox.len(), client.mailbox.waiting_bytes());
+    let query_bytes = client.query.0.load(Relaxed);
+    let query_capacity = client.query.1.load(Relaxed);
+    let messages = client.mailbox.len();
+    let waiting_bytes = client.mailbox.waiting_bytes();
     let memory_bytes = memory_usage(client, &facts);
     let age_s = now_ms.saturating_sub(client.created_ms) / 1000;
     let idle_s = now_ms.saturating_sub(client.active_ms.load(Relaxed)) / 1000;

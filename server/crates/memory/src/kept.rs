@@ -103,7 +103,8 @@ impl Memory {
         if settings.keep.is_empty() || !spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) {
             return Ok(());
         }
-        let (mut adds, mut pops) = (false, false);
+        let mut adds = false;
+        let mut pops = false;
         // Ignore malformed key arguments here: the command's handler reports them.
         let _ = for_each_key(
             spec,

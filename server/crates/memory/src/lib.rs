@@ -137,7 +137,8 @@ impl Memory {
         {
             let mut limit = self.limit.lock();
             limit.set_maxmemory(settings.maxmemory_bytes);
-            let (wanted, used) = (limit.bytes(), self.current_usage().dataset_bytes());
+            let wanted = limit.bytes();
+            let used = self.current_usage().dataset_bytes();
             let evicts = settings.maxmemory_policy != EvictionPolicy::NoEviction;
             self.evicts.store(evicts && wanted > 0, Relaxed);
             let now = match self.limit_bytes.load(Relaxed) {
@@ -221,7 +222,8 @@ impl Memory {
     /// limit, the batch has allocated more than `MEDIUM_REQUEST_BYTES_MAX`, and that amount exceeds either `bytes` or
     /// twice `buffer_len_max`.
     pub fn has_batch_overrun_limit(&self, bytes: u64) -> bool {
-        let (limit_bytes, grown) = (self.limit_bytes.load(Relaxed), self.meters.unpublished_growth_bytes());
+        let limit_bytes = self.limit_bytes.load(Relaxed);
+        let grown = self.meters.unpublished_growth_bytes();
         limit_bytes != 0
             && grown > budget::MEDIUM_REQUEST_BYTES_MAX as u64
             && (grown > bytes || grown / 2 > self.buffer_len_max() as u64)
@@ -277,7 +279,8 @@ impl Memory {
     /// it. The limit then falls in steps. One such allocation is S3-FIFO's record of evicted keys (the ghost), which
     /// takes about 1 % of the memory at the first eviction.
     fn raise_limit_to_defer_eviction(&self) {
-        let (limit, used) = (self.limit.lock(), self.current_usage().dataset_bytes());
+        let limit = self.limit.lock();
+        let used = self.current_usage().dataset_bytes();
         if used > self.limit_bytes.load(Relaxed) + 4 * LIMIT_STEP_BYTES && !limit.is_capped_by_container() {
             self.limit_bytes.fetch_max(used.min(limit.bytes() + limit.bytes() / DEFERRED_EVICTION_DIVISOR), Relaxed);
         }
@@ -353,7 +356,8 @@ impl Memory {
     /// Raises the effective limit for copied or loaded keys, which arrive uncompressed, so that they cause no
     /// evictions. The limit falls again as they are compressed. Does nothing if this node has no compressed values.
     pub fn raise_limit_for_uncompressed_keys(&self, store: &Store) {
-        let (limit, now) = (self.limit.lock(), self.limit_bytes.load(Relaxed));
+        let limit = self.limit.lock();
+        let now = self.limit_bytes.load(Relaxed);
         let needed = self.current_usage().dataset_bytes() + 2 * pressure::eviction_margin_bytes(now);
         let next = needed.min(limit.bytes() + UNCOMPRESSED_ALLOWANCE_BYTES_MAX);
         if self.evicts() && next > now && store.savings().values > 0 && !limit.is_capped_by_container() {
@@ -382,7 +386,8 @@ impl Memory {
     /// replicas, where `relieve_pressure` does the evicting.
     pub fn lower_limit_one_step(&self) -> bool {
         let mut limit = self.limit.lock();
-        let (wanted, now) = (limit.bytes(), self.limit_bytes.load(Relaxed));
+        let wanted = limit.bytes();
+        let now = self.limit_bytes.load(Relaxed);
         if now <= wanted || limit.is_capped_by_container() {
             self.grace_ticks.fetch_min(COMPRESSION_GRACE_TICKS, Relaxed);
         }
@@ -398,7 +403,8 @@ impl Memory {
         if self.pressure.has_incoming_streams() {
             // This node cannot evict the keys that it holds as a replica. It asks their owners, and they need time. So
             // lower the limit only once per tick, and by only half of `margin`, the headroom for replicated writes.
-            let (margin, used) = (pressure::eviction_margin_bytes(now), self.current_usage().dataset_bytes());
+            let margin = pressure::eviction_margin_bytes(now);
+            let used = self.current_usage().dataset_bytes();
             let next = now.min(used + margin).saturating_sub(margin / 2);
             // Do not set the limit more than two `LIMIT_STEP_BYTES` below the current use, because a local write evicts
             // until the node is within the limit. On a large node `margin / 2` is more than the owners can free in one
@@ -452,7 +458,8 @@ mod tests {
 
     #[test]
     fn only_a_lowered_maxmemory_waits_long_for_a_compactor_that_makes_no_progress() {
-        let (memory, store) = (Memory::default(), Store::new(0));
+        let memory = Memory::default();
+        let store = Store::new(0);
         let settings = Settings { maxmemory_bytes: 40 << 20, ..Settings::default() };
         memory.compaction.may_free_memory.store(true, Relaxed);
         let ticks_until_eviction = || {

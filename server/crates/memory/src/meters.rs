@@ -136,7 +136,8 @@ impl MemoryUse {
 impl Meters {
     pub(super) fn sum(&self) -> MemoryUse {
         let taken = self.taken.load(Relaxed).min(DEDICATED_METERS_MAX);
-        let (mut total, mut clients) = (0, 0);
+        let mut total = 0;
+        let mut clients = 0;
         for place in self.per_thread[..taken].iter().chain([&self.shared]) {
             total += place.held.load(Relaxed);
             clients += place.clients.load(Relaxed);
@@ -232,7 +233,9 @@ impl Memory {
     /// # Errors
     /// The system's error for creating the runtime.
     pub fn build_metered_runtime(self: &Arc<Self>) -> io::Result<tokio::runtime::Runtime> {
-        let (starting, ending, pausing) = (self.clone(), self.clone(), self.clone());
+        let starting = self.clone();
+        let ending = self.clone();
+        let pausing = self.clone();
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .on_thread_start(move || METER.set(starting.start_shared_meter()))

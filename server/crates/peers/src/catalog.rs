@@ -212,7 +212,8 @@ fn default_user_key() -> ItemKey {
 impl Catalog {
     /// The empty catalog of a node that is in no cluster yet.
     pub fn new(node: NodeId, settings: &Settings, started_ms: u64) -> Self {
-        let (own, configured) = (catalog_items_in_settings(settings), explicitly_configured_items(settings));
+        let own = catalog_items_in_settings(settings);
+        let configured = explicitly_configured_items(settings);
         Self {
             node,
             clock: 0,
@@ -425,7 +426,8 @@ impl Catalog {
 
     /// Merges the changes of another node. Returns the items that have to be applied.
     pub(crate) fn merge(&mut self, changes: Vec<Change>) -> Vec<ItemKey> {
-        let (was_known, mut items) = (self.is_initialized(), Vec::new());
+        let was_known = self.is_initialized();
+        let mut items = Vec::new();
         for change in changes {
             let known = self.entries.get(&change.item);
             if known.is_none_or(|known| change.rank() > known.rank()) && self.is_within_limits(&change) {
@@ -565,7 +567,8 @@ impl Catalog {
 /// Divides changes into messages. The first has all entries other than libraries and scripts, so that a node learns its
 /// users at once.
 pub(crate) fn split_into_messages<'a>(changes: impl Iterator<Item = &'a Change>) -> Vec<Vec<Change>> {
-    let (mut messages, mut len) = (Vec::<Vec<Change>>::new(), 0);
+    let mut messages = Vec::<Vec<Change>>::new();
+    let mut len = 0;
     for change in changes {
         len += change.item.1.len() + change.value.as_ref().map_or(0, String::len);
         match messages.last_mut() {
@@ -647,7 +650,8 @@ mod tests {
 
     #[test]
     fn durations_are_shared_as_numbers_of_milliseconds() {
-        let (founder, mut joiner) = (Member::founder(&[("forget-after", "2m")]), Member::new(2, &[]));
+        let founder = Member::founder(&[("forget-after", "2m")]);
+        let mut joiner = Member::new(2, &[]);
         assert_eq!(founder.0.get(&(Kind::Setting, "forget-after".to_owned())), Some("120000"));
         joiner.merge_from(&founder);
         assert_eq!(joiner.1.cluster.forget_after_ms, 120_000);
@@ -655,7 +659,8 @@ mod tests {
 
     #[test]
     fn later_deletion_wins_over_any_number_of_earlier_edits() {
-        let (mut founder, mut apart) = (Member::founder(&[("user", "u on")]), Member::new(2, &[]));
+        let mut founder = Member::founder(&[("user", "u on")]);
+        let mut apart = Member::new(2, &[]);
         apart.merge_from(&founder);
         (200..205).for_each(|now_ms| drop(apart.0.set(user("u"), Some("on nopass".to_owned()), now_ms)));
         founder.0.set(user("u"), None, 300);
@@ -666,7 +671,8 @@ mod tests {
 
     #[test]
     fn change_wins_over_those_that_its_node_knew_although_its_clock_is_behind() {
-        let (mut ahead, mut behind) = (Member::founder(&[]), Member::new(2, &[]));
+        let mut ahead = Member::founder(&[]);
+        let mut behind = Member::new(2, &[]);
         ahead.0.set(user("u"), Some("on".to_owned()), 9_000);
         behind.merge_from(&ahead);
         behind.0.set(user("u"), None, 200);
@@ -676,7 +682,8 @@ mod tests {
 
     #[test]
     fn configured_password_counts_once_all_members_have_it() {
-        let (old, mut new) = (Member::founder(&[("requirepass", "old")]), Member::new(2, &[("requirepass", "new")]));
+        let old = Member::founder(&[("requirepass", "old")]);
+        let mut new = Member::new(2, &[("requirepass", "new")]);
         new.merge_from(&old);
         assert!(new.accepts_password("old") && new.accepts_password("new") && !new.accepts_password("other"));
         assert!(new.0.apply_agreed_config(&[old.0.configured_hashes()], 200).is_empty());
@@ -725,7 +732,8 @@ mod tests {
     #[test]
     fn configured_item_has_its_default_while_its_member_is_away_but_a_password_stays() {
         let configured = [("replicas", "2"), ("user", "u on"), ("shield-rules", "a:"), ("requirepass", "secret")];
-        let (mut founder, mut joiner) = (Member::founder(&configured), Member::new(2, &[]));
+        let mut founder = Member::founder(&configured);
+        let mut joiner = Member::new(2, &[]);
         joiner.merge_from(&founder);
         assert!(joiner.0.reset_unconfigured_items(&[founder.0.configured_hashes()], 200).is_empty());
         let before = catalog_items_in_settings(&founder.1);
@@ -742,7 +750,8 @@ mod tests {
     #[test]
     fn deleted_item_stays_deleted_without_its_tombstone_whichever_node_learns_first() {
         for (kind, is_away_first) in DELETABLE_KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
-            let (mut stayed, mut away) = (Member::founder(&[]), Member::new(2, &[]));
+            let mut stayed = Member::founder(&[]);
+            let mut away = Member::new(2, &[]);
             let item = |name: &str| (kind, name.to_owned());
             ["0", "kept", "gone"].into_iter().for_each(|name| drop(stayed.0.set(item(name), Some(String::new()), 200)));
             away.merge_from(&stayed);
@@ -762,7 +771,8 @@ mod tests {
 
     #[test]
     fn catalogs_agree_after_two_nodes_have_compacted_the_same_tombstones() {
-        let (mut one, mut other) = (Member::founder(&[]), Member::new(2, &[]));
+        let mut one = Member::founder(&[]);
+        let mut other = Member::new(2, &[]);
         (0..=TOMBSTONES_MAX).for_each(|number| drop(one.0.set(user(&number.to_string()), None, 300)));
         other.merge_from(&one);
         other.0.set(user("later"), Some(String::new()), 8_000);

@@ -147,7 +147,8 @@ pub fn own_addrs(settings: &Settings) -> Addrs {
     let first = |addrs: &[SocketAddr]| settings.advertised_addr(addrs.first().copied().unwrap_or(nowhere));
     let bus = settings.bus_addrs().first().copied().unwrap_or(nowhere);
     let is_local = settings.cluster.secret.is_empty() && settings.cluster.advertise.is_empty();
-    let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+    let plain = settings.plain_ports();
+    let tls = settings.tls_ports();
     let with_tls = ClientAddrs { main: first(&tls.main), redirect: first(&tls.redirect), replica: first(&tls.replica) };
     Addrs {
         client: first(&settings.main_addrs()),

@@ -220,7 +220,8 @@ impl Obstacles {
 
     /// Returns a problem for each group of commands that the cluster has refused lately.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let (groups, now_ms) = (self.groups.lock(), clock::boot_ms());
+        let groups = self.groups.lock();
+        let now_ms = clock::boot_ms();
         groups.iter().filter(|group| now_ms < group.reported_until_ms).map(ObstacleGroup::problem).collect()
     }
 
@@ -403,7 +404,8 @@ impl ObstacleGroup {
     }
 
     fn format_commands(&self) -> String {
-        let (mut commands, mut text) = (Vec::from_iter(&self.commands), String::new());
+        let mut commands = Vec::from_iter(&self.commands);
+        let mut text = String::new();
         commands.sort_unstable();
         for (name, cause, clients) in commands {
             let comma = if text.is_empty() { "" } else { ", " };

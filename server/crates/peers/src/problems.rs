@@ -36,7 +36,8 @@ impl Problems {
     /// Shows a problem for the time `lasts`, and logs it if it is new. `what` identifies it, so it must not contain
     /// figures that change.
     pub fn raise(&self, lasts: Duration, what: String, remedy: &str) {
-        let (mut all, now) = (self.present.lock(), Instant::now());
+        let mut all = self.present.lock();
+        let now = Instant::now();
         all.retain(|_, (_, until)| *until > now);
         if !all.contains_key(&what) {
             if all.len() >= PROBLEMS_MAX {
@@ -70,7 +71,8 @@ impl Problems {
 
     /// The problems that have not ended.
     pub fn list(&self) -> Vec<Problem> {
-        let (all, now) = (self.present.lock(), Instant::now());
+        let all = self.present.lock();
+        let now = Instant::now();
         let present = all.iter().filter(|(_, (_, until))| *until > now);
         present.map(|(what, (remedy, _))| problem(what.clone(), remedy)).chain(self.obstacles.problems()).collect()
     }

@@ -160,7 +160,8 @@ pub async fn keep_file_updated(
     let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members, obstacles: Vec::new() };
     let file =
         FlushOnDrop(Arc::new(FileWriter { path, problems: problems.clone(), content: Mutex::new(saved.clone()) }));
-    let (mut written, mut is_told) = (None, false);
+    let mut written = None;
+    let mut is_told = false;
     loop {
         let view = net.view.borrow_and_update().clone();
         if view.live().any(|other| other.info.dir_id == me.dir_id && other.info.identity > me.identity) {
@@ -173,7 +174,8 @@ pub async fn keep_file_updated(
         saved.update_members(&view, &me, clock::unix_ms());
         let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
         if written.as_ref() != Some(&infos) {
-            let (saved, writer) = (saved.clone(), file.0.clone());
+            let saved = saved.clone();
+            let writer = file.0.clone();
             // Disks may be slow, and gossip runs on this thread.
             let result = tokio::task::spawn_blocking(move || writer.write(saved)).await;
             match result {
@@ -317,7 +319,8 @@ mod tests {
 
     #[test]
     fn former_members_are_kept_for_a_day() {
-        let (mut saved, me) = (saved(&[2, 3]), info(1, 1));
+        let mut saved = saved(&[2, 3]);
+        let me = info(1, 1);
         saved.update_members(&view(&[1, 2, 4]), &me, 100);
         assert_eq!(ids(&saved), [2, 4, 3]);
         saved.update_members(&view(&[1]), &me, 5 + FORMER_MEMBER_RETENTION_MS);

@@ -42,7 +42,8 @@ pub fn quorum(status: &ClusterStatus, settings: &Settings) -> usize {
 /// Otherwise it would call all subscribers to itself just before it loses its quorum.
 fn is_cut_off(status: &ClusterStatus, settings: &Settings) -> bool {
     let count = |state| status.members.iter().filter(|member| member.state == state).count();
-    let (dead, suspect) = (count(MemberState::Dead), count(MemberState::Suspect));
+    let dead = count(MemberState::Dead);
+    let suspect = count(MemberState::Suspect);
     let is_in_doubt =
         dead > 0 && suspect > 0 && status.known_members().count() - dead - suspect < quorum(status, settings);
     settings.cluster.partition_policy == PartitionPolicy::Majority && (!status.has_majority || is_in_doubt)

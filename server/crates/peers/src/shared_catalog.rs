@@ -157,7 +157,8 @@ impl SharedCatalog {
     /// Records that a client has loaded or deleted a script or library. Every node runs that command, so nothing is
     /// sent.
     pub fn record_code_change(&self, item: ItemKey, text: Option<&[u8]>) {
-        let (mut state, value) = (self.state.lock(), text.map(latin1_to_string));
+        let mut state = self.state.lock();
+        let value = text.map(latin1_to_string);
         if item.0 == Kind::Library || state.catalog.get(&item) != value.as_deref() {
             if item.0 == Kind::Library && state.live > 1 {
                 state.library_changed_ms.insert(item.clone(), clock::boot_ms());
@@ -211,7 +212,8 @@ impl SharedCatalog {
 
     /// Fetches the latest changes from a quorum. Blocks the thread meanwhile. Returns `false` if no quorum answers.
     pub fn try_sync_with_quorum(&self) -> bool {
-        let (mut state, until) = (self.state.lock(), Instant::now() + QUORUM_TIMEOUT);
+        let mut state = self.state.lock();
+        let until = Instant::now() + QUORUM_TIMEOUT;
         state.round += 1;
         let round = state.round;
         self.has_news.notify_one();
@@ -308,7 +310,8 @@ impl SharedCatalog {
 
     /// Raises the cluster version once all members have supported a higher one for `upgrade-delay`.
     pub fn raise_version_if_due(&self, view: &View, cell: &SettingsCell) {
-        let (state, settings) = (&mut *self.state.lock(), cell.load());
+        let state = &mut *self.state.lock();
+        let settings = cell.load();
         let due =
             state.rise.due_version(settings.cluster.version, view, settings.cluster.upgrade_delay_ms, clock::boot_ms());
         if let Some(version) = due.filter(|_| state.catalog.is_initialized()) {

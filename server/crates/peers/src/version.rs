@@ -107,7 +107,8 @@ mod tests {
         seconds: impl Iterator<Item = u64>,
         members_at: impl Fn(u64) -> Members<'static>,
     ) -> Option<u64> {
-        let (mut rise, mut held) = (UpgradeTimer::default(), UpgradeTimer::default());
+        let mut rise = UpgradeTimer::default();
+        let mut held = UpgradeTimer::default();
         seconds.into_iter().find(|second| {
             let view = view(members_at(*second));
             assert_eq!(held.due_version(1, &view, None, second * 1000), None);

@@ -224,7 +224,8 @@ pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, opti
     let host = lua.create_table()?;
     let buffers = Rc::new(RefCell::new(Buffers::default()));
     for (name, raises) in [("call", true), ("pcall", false)] {
-        let (buffers, names) = (buffers.clone(), names.clone());
+        let buffers = buffers.clone();
+        let names = names.clone();
         let run = move |lua: &Lua, (name, first, second, third, rest)| {
             let mut buffers = buffers.borrow_mut();
             let outcome = run_command(lua, &names, &mut buffers, &[name, first, second, third], &rest);

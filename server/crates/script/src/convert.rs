@@ -113,7 +113,8 @@ impl<'r> ReplyReader<'r> {
 
     pub(crate) fn read(&mut self, depth: usize) -> Result<Value, Failure> {
         self.budget.check_limits(0)?;
-        let (lua, names) = (self.lua, self.names);
+        let lua = self.lua;
+        let names = self.names;
         let Some((kind, _)) = self.rest.split_first().filter(|_| depth < DEPTH_MAX) else { return Ok(Value::Nil) };
         let line = &self.read_line()[1..];
         let number = || std::str::from_utf8(line).ok().and_then(|text| text.parse::<i64>().ok());
@@ -148,7 +149,8 @@ impl<'r> ReplyReader<'r> {
                 let pairs = len().unwrap_or(0);
                 let map = lua.create_table_with_capacity(0, pairs)?;
                 for _ in 0..pairs {
-                    let (key, value) = (self.read(depth + 1)?, self.read(depth + 1)?);
+                    let key = self.read(depth + 1)?;
+                    let value = self.read(depth + 1)?;
                     if !key.is_nil() {
                         map.raw_set(key, value)?;
                     }

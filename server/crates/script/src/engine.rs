@@ -117,7 +117,8 @@ impl Engine {
             RAISING_WRAPPER_KEY,
             lua.globals().raw_get::<Table>("sandbox")?.raw_get::<Function>(RAISING_WRAPPER_KEY)?,
         )?;
-        let (names, options) = (Rc::new(ReplyFieldNames::new(&lua)?), api::Options::default());
+        let names = Rc::new(ReplyFieldNames::new(&lua)?);
+        let options = api::Options::default();
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let sandbox: Table = prelude.call(api::create_host_api_table(&lua, &names, &options)?)?;
         // Give code that a script compiles at run time the same sandboxed globals as the script.

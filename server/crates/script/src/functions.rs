@@ -99,7 +99,10 @@ fn function_from_named_args(lua: &Lua, args: &Value) -> Result<RegisteredFunctio
                     (representing named arguments)."
             .into());
     };
-    let (mut name, mut description, mut callback, mut flags) = (None, None, None, ScriptFlags::empty());
+    let mut name = None;
+    let mut description = None;
+    let mut callback = None;
+    let mut flags = ScriptFlags::empty();
     for pair in args.pairs::<Value, Value>() {
         let (key, value) = pair?;
         let key = coerce_to_string(lua, &key)?

@@ -231,7 +231,8 @@ impl Encoder<'_> {
 
     /// The length of the array that a table represents. `None`: the table is an object.
     fn array_len(&self, table: &Table) -> Result<Option<i64>, Failure> {
-        let (mut max, mut items) = (0, 0);
+        let mut max = 0;
+        let mut items = 0;
         for pair in table.pairs::<Value, Value>() {
             match number(&pair?.0) {
                 Some(key) if key >= 1.0 && key.fract() == 0.0 => max = max.max(key as i64),

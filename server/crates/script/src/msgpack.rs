@@ -43,7 +43,8 @@ fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
     if args.is_empty() {
         return Err(Failure::Argument(0, "MessagePack pack needs input.".into()));
     }
-    let (mut out, mut budget) = (Vec::new(), Budget::new(lua));
+    let mut out = Vec::new();
+    let mut budget = Budget::new(lua);
     for value in &args {
         write(&mut out, &mut budget, value, 0)?;
     }
@@ -111,7 +112,8 @@ fn write_integer(out: &mut Vec<u8>, value: i64) {
 }
 
 fn write_table(out: &mut Vec<u8>, budget: &mut Budget<'_>, table: &Table, depth: usize) -> Result<(), Failure> {
-    let (mut count, mut max) = (0_usize, 0.0_f64);
+    let mut count = 0_usize;
+    let mut max = 0.0_f64;
     let mut is_array = true;
     for pair in table.pairs::<Value, Value>() {
         match number(&pair?.0) {
@@ -210,7 +212,8 @@ impl Reader<'_> {
     fn read_map(&mut self, len: usize, depth: usize) -> Result<Value, Failure> {
         let table = self.lua.create_table()?;
         for _ in 0..len {
-            let (key, value) = (self.read(depth + 1)?, self.read(depth + 1)?);
+            let key = self.read(depth + 1)?;
+            let value = self.read(depth + 1)?;
             if key.is_nil() || number(&key).is_some_and(f64::is_nan) {
                 let text = if key.is_nil() { "table index is nil" } else { "table index is NaN" };
                 return Err(Failure::Value(Value::String(self.lua.create_string(text)?)));

@@ -66,7 +66,8 @@ pub(crate) fn bit_library(lua: &Lua) -> mlua::Result<Table> {
     ];
     for (name, shift) in shifts {
         let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
-            let (bits, by) = (number_arg(lua, &args, 0)?, number_arg(lua, &args, 1)?);
+            let bits = number_arg(lua, &args, 0)?;
+            let by = number_arg(lua, &args, 1)?;
             return_one(Value::Integer(shift(wrap_to_i32(bits), wrap_to_i32(by) as u32 & 31).into()))
         };
         library.raw_set(name, create_raising_function(lua, run)?)?;
@@ -104,7 +105,8 @@ fn next_random_fraction(seeded: &SeededRngState) -> f64 {
 
 /// Adds `random` and `randomseed`.
 pub(crate) fn add_random_functions(lua: &Lua, host: &Table, seeded: &SeededRngState) -> mlua::Result<()> {
-    let (of_random, of_seed) = (seeded.clone(), seeded.clone());
+    let of_random = seeded.clone();
+    let of_seed = seeded.clone();
     let random = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         let share = next_random_fraction(&of_random);
         let whole = |index| number_arg(lua, &args, index).map(f64::trunc);

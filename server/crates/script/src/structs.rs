@@ -110,7 +110,8 @@ fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
     let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
-    let (mut out, mut next) = (Vec::new(), 1);
+    let mut out = Vec::new();
+    let mut next = 1;
     let mut budget = Budget::new(lua);
     while let Some(field) = format.next(out.len())? {
         budget.check_limits(out.len() + field.padding)?;

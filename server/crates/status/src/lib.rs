@@ -409,7 +409,8 @@ impl ClusterStatus {
     /// Why no further node should be stopped now. `None`: there is a quorum, all live members are active, and every
     /// slot has its planned owner and replicas.
     pub fn unhealthy_reason(&self) -> Option<String> {
-        let (short, unserved) = (self.slots_short_of_replicas(), u32::from(SLOTS) - self.slots_served());
+        let short = self.slots_short_of_replicas();
+        let unserved = u32::from(SLOTS) - self.slots_served();
         let changing =
             self.members.iter().find(|member| !member.state.is_gone() && member.state != MemberState::Active);
         Some(match changing {

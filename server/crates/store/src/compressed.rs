@@ -67,8 +67,8 @@ impl Dictionary {
     /// Compresses a changed value in the calling thread. `None`: the compression tables were already freed, or the
     /// value is too long or would not shrink.
     pub(crate) fn compress(&self, plain: &[u8]) -> Option<Vec<u8>> {
-        let (tables, mut form) =
-            (self.retain_compression_tables().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
+        let tables = self.retain_compression_tables().filter(|_| plain.len() <= PLAIN_LEN_MAX)?;
+        let mut form = Vec::new();
         let len = CONTEXT.with_borrow_mut(|context| context.encode(tables, plain, &mut form));
         (len < plain.len().min(COMPRESSED_LEN_MAX)).then_some(form)
     }
@@ -103,7 +103,8 @@ pub(crate) struct Encoder {
 impl Encoder {
     /// Prepares a trained dictionary. Returns `None` if Zstandard rejects it.
     pub(crate) fn new(trained: &[u8], totals: &Arc<Totals>) -> Option<Self> {
-        let (prepared, for_reading) = (Arc::new(CDict::try_create(trained, LEVEL)?), DDict::try_create(trained)?);
+        let prepared = Arc::new(CDict::try_create(trained, LEVEL)?);
+        let for_reading = DDict::try_create(trained)?;
         totals.dictionaries.fetch_add(1, Relaxed);
         let dictionary = Dictionary {
             prepared: for_reading,
@@ -162,7 +163,8 @@ impl Compressed<'_> {
     #[inline(never)]
     pub(crate) fn append_to(self, out: &mut Vec<u8>) {
         out.reserve(self.len());
-        let (frame, dictionary) = (&self.form[LEN_PREFIX_BYTES..], &self.dictionary.prepared);
+        let frame = &self.form[LEN_PREFIX_BYTES..];
+        let dictionary = &self.dictionary.prepared;
         let len = DECODER
             .with_borrow_mut(|context| context.decompress_using_ddict(&mut cursor_at_end(out), frame, dictionary));
         assert_eq!(len, Ok(self.len()), "a compressed string was damaged in memory");
@@ -195,7 +197,8 @@ pub(crate) fn compress_for_test(plain: &[u8]) -> Option<(&'static Arc<Dictionary
     static ENCODER: LazyLock<Option<Encoder>> = LazyLock::new(|| {
         std::env::var_os("TEST_COMPRESS_STRINGS").and_then(|_| Encoder::new(b"some value, some text", &Arc::default()))
     });
-    let (encoder, mut form) = (ENCODER.as_ref().filter(|_| plain.len() <= PLAIN_LEN_MAX)?, Vec::new());
+    let encoder = ENCODER.as_ref().filter(|_| plain.len() <= PLAIN_LEN_MAX)?;
+    let mut form = Vec::new();
     let len = CONTEXT.with_borrow_mut(|context| encoder.encode(context, plain, &mut form));
     (len <= COMPRESSED_LEN_MAX).then_some((&encoder.dictionary, form))
 }

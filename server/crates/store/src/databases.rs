@@ -49,7 +49,8 @@ impl Flushed {
     /// Whether there are many keys, or a large collection.
     pub fn is_slow_to_free(&self) -> bool {
         let has_large = |db: &Db| {
-            let (mut next, mut is_found) = (Some(0), false);
+            let mut next = Some(0);
+            let mut is_found = false;
             while let Some(position) = next {
                 next = db.table.scan(position, |entry| is_found |= entry.value().is_slow_to_free());
             }
@@ -160,13 +161,16 @@ impl Keyspace<'_> {
         let mut dropped = DroppedKeys::default();
         let now_ms = self.now_ms();
         let has_lag = self.options.rules.is_some_and(Rules::has_lag);
-        let (evictor, compaction) = (&self.store().evictor, &self.store().compaction);
+        let evictor = &self.store().evictor;
+        let compaction = &self.store().compaction;
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
         // A whole (single-slot) database needs no special flush effect. Its one shard stays locked during the command,
         // so the flush is replicated like any other command. That also keeps it in order within a transaction.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
-        let (limits, at_ms, is_listed) = (self.store().changes(), self.change_time_ms(), self.records_effects());
+        let limits = self.store().changes();
+        let at_ms = self.change_time_ms();
+        let is_listed = self.records_effects();
         self.for_each_shard_of_db(db, |shard_index, shard| {
             let slots = mask.retain_owned_in_shard(shard_index, shard);
             if db.is_none() {
@@ -194,7 +198,8 @@ impl Keyspace<'_> {
             let only = db.and_then(|db| shard.database(db).whole_slot());
             for slot in slots.indexes().map(|index| (index * SHARDS + shard_index) as u16) {
                 if is_listed && only.is_none_or(|only| only == slot) {
-                    let (seq, db) = (shard.position(slot).seq + 1, db.map_or(ALL_DATABASES, |db| db as u8));
+                    let seq = shard.position(slot).seq + 1;
+                    let db = db.map_or(ALL_DATABASES, |db| db as u8);
                     shard.add_to_change_list(
                         ChangeEntry { hash: FULL_FLUSH_HASH, seq, at_ms, slot, db, kind: Kind::Flush },
                         limits,
@@ -361,7 +366,8 @@ mod tests {
         let store = Store::new(1);
         let mut ks = keyspace(&store);
         put(&mut ks, 0, "there");
-        let (there, missing) = (WatchFlag::default(), WatchFlag::default());
+        let there = WatchFlag::default();
+        let missing = WatchFlag::default();
         for (name, flag) in [("there", &there), ("missing", &missing)] {
             let shard = ks.key(name.as_bytes()).shard();
             ks.with_shard(shard, |shard| {

@@ -220,12 +220,17 @@ impl EntryBox {
     /// Overwrites the collection that is serialised in this entry. If `form` does not fit, returns a replacement entry.
     #[inline]
     pub(crate) fn rewrite_flat_collection(&mut self, form: &mut FlatForm) -> Option<Self> {
-        let (view, shape) = (self.as_ref(), Some(form.shape));
-        let (flags, old_len, has_same_shape) = (view.flags(), view.embedded_len(), view.shape() == shape);
-        let (place, key_len) = (payload_offset(flags), view.key().len());
+        let view = self.as_ref();
+        let shape = Some(form.shape);
+        let flags = view.flags();
+        let old_len = view.embedded_len();
+        let has_same_shape = view.shape() == shape;
+        let place = payload_offset(flags);
+        let key_len = view.key().len();
         let bytes = match flags & KIND_MASK {
             KIND_EMBEDDED if has_same_shape => {
-                let (bytes, start) = (form.finish(old_len), place + key_len);
+                let bytes = form.finish(old_len);
+                let start = place + key_len;
                 if bytes.len() == old_len || round_up(start + bytes.len()) == round_up(start + old_len) {
                     // SAFETY: the new length needs the same size class, so the block has room. The length of a
                     // `FlatForm` fits into 16 bits. Access is unique.
@@ -403,7 +408,8 @@ impl EntryBox {
             }
             _ => return false,
         }
-        let (place, embedded_len) = (payload_offset(view.flags()), view.embedded_len());
+        let place = payload_offset(view.flags());
+        let embedded_len = view.embedded_len();
         let start = place + size_of::<ValueTail>() + view.key().len();
         // SAFETY: the flags say that a `ValueTail` is at the payload offset, followed by the key and `embedded_len`
         // bytes of the value. `&mut self` makes access unique.
@@ -460,8 +466,11 @@ impl EntryBox {
     /// Moves key and value to a new block, with or without a deadline, and optionally with another key.
     pub(crate) fn rebuild(self, key: Option<&[u8]>, deadline_ms: Option<u64>) -> Self {
         let view = self.as_ref();
-        let (access, is_raw, marks) = (view.access_clock(), view.is_raw(), view.marks());
-        let (key, shape) = (key.unwrap_or(view.key()), view.shape());
+        let access = view.access_clock();
+        let is_raw = view.is_raw();
+        let marks = view.marks();
+        let key = key.unwrap_or(view.key());
+        let shape = view.shape();
         let built = match view.stored_representation() {
             Value::String(StringRef::Whole(bytes)) if is_raw => {
                 Self::new_unsplit(key, Payload::Bytes(bytes), deadline_ms, access)
@@ -517,8 +526,9 @@ impl EntryBox {
 
     /// Defragments the entry: reallocates each of its blocks for which `must_move(address, length)` returns true.
     pub(crate) fn relocate(mut self, mut must_move: impl FnMut(*const u8, usize) -> bool) -> Self {
-        let (kind, size, place) =
-            (self.as_ref().kind(), self.as_ref().block_size(), payload_offset(self.as_ref().flags()));
+        let kind = self.as_ref().kind();
+        let size = self.as_ref().block_size();
+        let place = payload_offset(self.as_ref().flags());
         if kind == KIND_SPLIT {
             // SAFETY: the kind says that a `ValueTail` is at the payload offset, and `self` is owned.
             let rest = unsafe { &mut *self.0.as_ptr().add(place).cast::<ValueTail>() };
@@ -1060,7 +1070,8 @@ mod tests {
             for len in (0..1_100).chain((1_100..=EMBEDDED_LEN_MAX).step_by(23)) {
                 let value = &bytes[..len];
                 let mut entry = EntryBox::new(&vec![b'k'; key_len], Payload::Bytes(value), deadline_ms, 0);
-                let (view, data) = (entry.as_ref(), key_len + len);
+                let view = entry.as_ref();
+                let data = key_len + len;
                 assert!(view.memory_usage() <= data + data / 20 + 48, "{} for {key_len} + {len}", view.memory_usage());
                 assert_eq!(view.value().as_bytes().as_deref(), Some(value));
                 if matches!(view.value(), Value::String(StringRef::Split(..))) {

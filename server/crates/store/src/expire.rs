@@ -100,7 +100,8 @@ impl Sweeper {
         if loads.as_mut().is_some_and(|loads| loads.clean_if_due(WrappingTime::from_unix_ms(now_ms))) {
             *loads = None;
         }
-        let (retention, limits) = (ks.options.retention, ks.store().changes());
+        let retention = ks.options.retention;
+        let limits = ks.store().changes();
         if self.is_trimming
             && let Some(slots) = &mut ks.shard_mut(self.shard).slots
         {
@@ -139,7 +140,8 @@ impl Sweeper {
         let (due, due_lens) = &mut self.due;
         due.clear();
         due_lens.clear();
-        let (owned, rules) = (ks.shard(self.shard).owned_slots(), ks.options.rules);
+        let owned = ks.shard(self.shard).owned_slots();
+        let rules = ks.options.rules;
         let lookahead_ms = ks.sweep_lookahead_ms();
         let tracking = Some(ks.observer).filter(|_| ks.interest.is_tracking());
         let database = ks.shard_mut(self.shard).db_mut(db);

@@ -126,7 +126,8 @@ pub(crate) fn encode_collection_piece<T>(
     mut put: impl FnMut(&mut Vec<u8>, T),
 ) -> usize {
     const PIECE_BYTES: usize = 32 * 1024;
-    let (end, mut count) = (out.len() + PIECE_BYTES, 0);
+    let end = out.len() + PIECE_BYTES;
+    let mut count = 0;
     while out.len() < end
         && let Some(element) = elements.next()
     {

@@ -113,11 +113,15 @@ impl Keyspace<'_> {
         wanted: impl Fn(u16) -> bool,
         mut visit: impl FnMut(EntryRef<'_>),
     ) -> u64 {
-        let (db, mut at, mut is_stopped) = (self.command_context.db, from, false);
+        let db = self.command_context.db;
+        let mut at = from;
+        let mut is_stopped = false;
         let mut budget = ScanBudget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
         while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 && !is_stopped {
-            let (slot, shard) = (at.slot, usize::from(at.slot) % SHARDS);
-            let (after, is_held) = (SlotCursor { slot: slot + 1, position: 0 }, self.holds(shard));
+            let slot = at.slot;
+            let shard = usize::from(at.slot) % SHARDS;
+            let after = SlotCursor { slot: slot + 1, position: 0 };
+            let is_held = self.holds(shard);
             // Hold the lock across the ownership check and the scan. A slot that moved away in between would look
             // empty.
             if !is_held {

@@ -116,13 +116,15 @@ impl Db {
 
     /// Adds an entry that was taken out of a table. Its key must belong to this shard, and must not exist.
     pub(crate) fn insert_moved_entry(&mut self, entry: EntryBox, evictor: &Evictor) {
-        let (key, deadline_ms) = (entry.as_ref().key(), entry.as_ref().deadline_ms());
+        let key = entry.as_ref().key();
+        let deadline_ms = entry.as_ref().deadline_ms();
         if let Value::Object(Object::Hash(fields)) = entry.as_ref().value()
             && let Some(field_deadline_ms) = fields.earliest_deadline()
         {
             self.note_field_deadline(key, field_deadline_ms);
         }
-        let (hash, slot) = (self.table.hash(key), self.database.slot_of(key));
+        let hash = self.table.hash(key);
+        let slot = self.database.slot_of(key);
         self.track_deadline_change(None, deadline_ms);
         *self.slot_key_count_mut(slot) += 1;
         let shard = usize::from(slot) % super::SHARDS;

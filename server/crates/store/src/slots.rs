@@ -71,7 +71,8 @@ impl SlotMask {
 impl Keyspace<'_> {
     /// The number of keys of the selected database in these slots, including expired ones that are still in memory.
     pub fn len_in_slots(&mut self, slots: &mut SlotMask) -> usize {
-        let (db, mut len) = (self.command_context.db, 0);
+        let db = self.command_context.db;
+        let mut len = 0;
         self.for_each_shard(|index, shard| {
             let slots = slots.retain_owned_in_shard(index, shard);
             len += shard.db(db).map_or(0, |db| db.len_in_slots(slots));

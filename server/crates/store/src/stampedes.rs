@@ -57,7 +57,8 @@ impl LatestMiss {
     /// Records a miss. Returns whether the same key missed a moment ago, and was not stored since.
     #[inline]
     pub(crate) fn note_miss(&self, hash: u64, now_ms: u64) -> bool {
-        let (known, is_same) = (self.get(), self.matches_hash(hash));
+        let known = self.get();
+        let is_same = self.matches_hash(hash);
         let is_recent = known.age_s(now_ms) <= MISS_GAP_S_MAX;
         let is_repeated = is_same && is_recent && known.loads == 0;
         if is_same || !is_recent || known.misses <= known.loads.max(1) {

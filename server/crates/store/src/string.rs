@@ -84,7 +84,8 @@ impl<'a> StringRef<'a> {
         let mut from = 0;
         for piece in self.pieces() {
             let to = from + piece.len();
-            let (start, end) = (range.start.clamp(from, to) - from, range.end.clamp(from, to) - from);
+            let start = range.start.clamp(from, to) - from;
+            let end = range.end.clamp(from, to) - from;
             if start < end {
                 match part.is_empty() {
                     true => part = Cow::Borrowed(&piece[start..end]),

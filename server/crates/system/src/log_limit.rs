@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn source_is_logged_once_a_minute() {
-        let (mut quiet, source) = (LogRateLimiter::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let mut quiet = LogRateLimiter::default();
+        let source = IpAddr::V4(Ipv4Addr::LOCALHOST);
         assert!(quiet.may_log(source, (), 1000));
         assert!(!quiet.may_log(source, (), 60_999));
         assert!(quiet.may_log(source, (), 61_000));
@@ -56,7 +57,8 @@ mod tests {
 
     #[test]
     fn other_kinds_of_the_same_source_are_logged() {
-        let (mut quiet, source) = (LogRateLimiter::default(), IpAddr::V4(Ipv4Addr::LOCALHOST));
+        let mut quiet = LogRateLimiter::default();
+        let source = IpAddr::V4(Ipv4Addr::LOCALHOST);
         assert!(quiet.may_log(source, "garbage", 0));
         assert!(quiet.may_log(source, "another secret", 1));
         assert!(!quiet.may_log(source, "garbage", 2));

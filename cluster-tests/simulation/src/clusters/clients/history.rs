@@ -105,7 +105,8 @@ impl History {
             self.values += VALUE_STEP;
             self.values
         };
-        let (slot, queues) = (random_slot(random, options.slots), random.usize(1..3));
+        let slot = random_slot(random, options.slots);
+        let queues = random.usize(1..3);
         let queues = random.choose_multiple(QUEUE_SLOTS, queues);
         match role {
             Role::Consumer => vec![ClientRequest::Pop(queues)],
@@ -207,7 +208,8 @@ impl History {
             None => Ok(ask.actions_from_reply(reply)),
         };
         if self.cut_off.contains(&call.host) {
-            let (called_ms, told_ms) = (call.called_ms, now.ms);
+            let called_ms = call.called_ms;
+            let told_ms = now.ms;
             self.minority_replies.push(MinorityReply {
                 host: call.host,
                 ask: ask.clone(),
@@ -289,8 +291,8 @@ impl History {
     }
 
     fn record_operation(&mut self, call: &Call, subject: CheckedKey, action: Action, returned: Option<Now>) {
-        let (called, returned) =
-            (Duration::from_millis(call.called_ms), returned.map(|now| Duration::from_millis(now.ms)));
+        let called = Duration::from_millis(call.called_ms);
+        let returned = returned.map(|now| Duration::from_millis(now.ms));
         self.operations.entry(subject).or_default().push(Operation { client: call.client, action, called, returned });
     }
 
@@ -303,7 +305,8 @@ impl History {
         left: &[i64],
         now: Now,
     ) -> Result<(), String> {
-        let (promise, now) = (faults.expected_guarantee(options), Duration::from_millis(now.ms));
+        let promise = faults.expected_guarantee(options);
+        let now = Duration::from_millis(now.ms);
         // The node may have forwarded a write before its absence, and a delay after that is a documented limit.
         if faults.may_delay_remote_requests() || faults.freeze_stops_all_writes(options) {
             self.deadlines.clear();

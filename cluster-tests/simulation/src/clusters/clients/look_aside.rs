@@ -81,7 +81,8 @@ impl Application for LookAside {
     }
 
     fn take_replies(&mut self, call: &Call, replies: &[u8], now: Now) {
-        let (ask, reply) = (&call.asks[0], &parse_replies(replies)[0]);
+        let ask = &call.asks[0];
+        let reply = &parse_replies(replies)[0];
         let slot = ask.slots()[0];
         let row = self.rows.entry(slot).or_default();
         let told = || format!("{ask:?} at host {}, from {} to {} ms: {reply:?}", call.host, call.called_ms, now.ms);

@@ -343,7 +343,8 @@ impl Client {
         now: Now,
     ) -> State {
         let mut entry = EntryNode::new(&node.node, &mut connection.session, &mut node.worker);
-        let (progress, blocked_locally) = (entry.make_progress(key, now.instant), entry.blocked_locally);
+        let progress = entry.make_progress(key, now.instant);
+        let blocked_locally = entry.blocked_locally;
         match progress {
             Progress::Waiting => State::Waiting(call, key),
             Progress::Yield => unreachable!("simulated requests take no time"),

@@ -572,7 +572,8 @@ impl SimNode {
             return Some(out);
         }
         let peer = *self.forwards.dialled.get(&wire)?;
-        let (node, links) = (&self.node, &mut self.worker.links);
+        let node = &self.node;
+        let links = &mut self.worker.links;
         for_each_complete_frame(bytes, |frame| socket::handle_owner_frame(node, links, peer, frame, now.instant))
             .expect("members make sense");
         Some(out)
@@ -595,7 +596,8 @@ impl SimNode {
 
     /// Returns the queued remote requests and replies by connection id, and the ids of connections to dead peers.
     pub(in crate::clusters) fn take_link_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
-        let (mut out, mut ended) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut ended = Vec::new();
         for wire in &self.forwards.open {
             let peer = self.forwards.dialled[wire];
             let queued = self.worker.links.queued(peer).to_vec();

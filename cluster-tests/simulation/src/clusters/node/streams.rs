@@ -117,7 +117,8 @@ impl SimNode {
 
     /// Returns the replication frames to send by connection id, and the connection ids of streams that have ended.
     pub(in crate::clusters) fn take_stream_frames(&mut self) -> (Vec<(u64, Vec<u8>)>, Vec<u64>) {
-        let (mut out, mut ended) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut ended = Vec::new();
         let cx = Context::from_waker(Waker::noop());
         for feeding in self.streams.feeding.iter().filter(|it| !self.blocked_workers.contains(it.outgoing.stream)) {
             let Some(wire) = feeding.wire.filter(|_| feeding.has_resumed) else { continue };

@@ -178,7 +178,8 @@ impl World {
 
     /// Lets these hosts stop again and again, in the same rhythm, until the faults end.
     pub(in crate::clusters) fn slow_down(&mut self, hosts: impl IntoIterator<Item = usize>) {
-        let (stop_ms, run_ms) = (self.random.u64(500..1_000), self.random.u64(30..100));
+        let stop_ms = self.random.u64(500..1_000);
+        let run_ms = self.random.u64(30..100);
         for host in hosts {
             self.hosts[host].stop_and_run_ms = Some((stop_ms, run_ms));
             self.freeze(host, stop_ms);

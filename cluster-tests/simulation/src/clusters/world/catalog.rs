@@ -48,7 +48,8 @@ fn value_at(node: &SimNode, item: &ItemKey) -> Option<String> {
 
 /// Changes an item as its command does. `number` makes the value, and `None` deletes the item.
 fn change_at(node: &SimNode, item @ (kind, name): &ItemKey, number: Option<u64>) {
-    let (catalog, settings) = (&node.node.cluster.catalog, &node.node.settings);
+    let catalog = &node.node.cluster.catalog;
+    let settings = &node.node.settings;
     match (kind, number) {
         (Kind::Rule, Some(number)) => drop(node.run_in_new_session(&format!("SHIELD SET {name} LOADS {number}"))),
         (Kind::Rule, None) => drop(node.run_in_new_session(&format!("SHIELD DEL {name}"))),
@@ -64,8 +65,10 @@ fn change_at(node: &SimNode, item @ (kind, name): &ItemKey, number: Option<u64>)
 
 impl World {
     pub(super) fn change_catalog(&mut self) {
-        let (host, kind) = (self.random.usize(..self.hosts.len()), KINDS[self.random.usize(..KINDS.len())]);
-        let (name, number) = (NAMES[self.random.usize(..NAMES.len())], self.random.u8(..3) > 0);
+        let host = self.random.usize(..self.hosts.len());
+        let kind = KINDS[self.random.usize(..KINDS.len())];
+        let name = NAMES[self.random.usize(..NAMES.len())];
+        let number = self.random.u8(..3) > 0;
         self.change_item(host, (kind, name.to_owned()), number.then_some(self.now_ms / 10));
     }
 
@@ -147,7 +150,8 @@ impl World {
 
     /// Checks that all nodes come to have the [`EXTRAS`] if they are configured, and the defaults otherwise.
     pub(in crate::clusters) fn check_configured_extras(&mut self) {
-        let (delay, defaults) = (parameters::lookup("upgrade-delay").expect("a setting"), Settings::default());
+        let delay = parameters::lookup("upgrade-delay").expect("a setting");
+        let defaults = Settings::default();
         let differ = |world: &Self| {
             world.nodes().map(|(_, node)| node.node.settings.load()).any(|settings| {
                 let has_rule = settings.shield.by_exact_prefix(b"extra:").is_some();

@@ -93,10 +93,8 @@ impl World {
         };
         for number in 0..if self.options.write_acks == 0 { KEYS } else { 0 } {
             let slot = if number % 4 == 0 { 0 } else { self.random.u16(..self.options.slots) };
-            let (name, (write, read)) = (
-                format!("{}{}-{number}", hash_tag_of(slot), self.now_ms),
-                WRITE_AND_READ_BY_TYPE[number % WRITE_AND_READ_BY_TYPE.len()],
-            );
+            let name = format!("{}{}-{number}", hash_tag_of(slot), self.now_ms);
+            let (write, read) = WRITE_AND_READ_BY_TYPE[number % WRITE_AND_READ_BY_TYPE.len()];
             let key = Key { name, slot, read, outdated: None };
             if self.owner(slot).run_now(DB, &write.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
                 self.ledger.keys.push(key);
@@ -126,7 +124,8 @@ impl World {
         // serves its own values. A second freeze can hide a write until that freeze ends.
         let mut missed = std::mem::take(&mut self.ledger.missed);
         missed.retain(|&(host, at)| {
-            let (key, may_be_old) = (&self.ledger.keys[at], self.faults.has_cut || self.faults.freezes_ms.len() > 1);
+            let key = &self.ledger.keys[at];
+            let may_be_old = self.faults.has_cut || self.faults.freezes_ms.len() > 1;
             !may_be_old
                 && self
                     .node_if_serving(host, key.slot)
@@ -145,10 +144,8 @@ impl World {
             return;
         }
         // The last third of the keys is never changed, so that lost keys can be detected.
-        let (at, line) = (
-            self.random.usize(..=self.ledger.keys.len() * 2 / 3),
-            INVALIDATING_COMMANDS[self.random.usize(..INVALIDATING_COMMANDS.len())],
-        );
+        let at = self.random.usize(..=self.ledger.keys.len() * 2 / 3);
+        let line = INVALIDATING_COMMANDS[self.random.usize(..INVALIDATING_COMMANDS.len())];
         let mut hosts: Vec<usize> =
             (0..self.hosts.len()).filter(|host| !self.hosts_without_clients.contains(host)).collect();
         self.random.shuffle(&mut hosts);

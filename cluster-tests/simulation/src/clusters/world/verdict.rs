@@ -120,7 +120,8 @@ impl World {
         self.run(500);
         self.check_catalog();
         self.check_canary_keys();
-        let (mut history, promise) = (std::mem::take(&mut self.history), self.faults.expected_guarantee(&self.options));
+        let mut history = std::mem::take(&mut self.history);
+        let promise = self.faults.expected_guarantee(&self.options);
         let elements =
             |slot: u16| match self.owner_of_tag(slot).run_in_new_session(&format!("LRANGE {} 0 -1", list_key_of(slot)))
             {
@@ -242,7 +243,8 @@ impl World {
             if live != identities {
                 return Some(format!("host {host} sees {live:?} of {identities:?}"));
             }
-            let (table, others) = (node.coordinator().table(), first.coordinator().table());
+            let table = node.coordinator().table();
+            let others = first.coordinator().table();
             if !table.is_complete() || table.digest() != others.digest() {
                 return Some(format!("host {host} has another table than {:?}", first.identity));
             }
@@ -265,7 +267,8 @@ impl World {
         }
         for (host, node) in self.nodes() {
             self.switch_to_host(host);
-            let (is_owner, routing) = (node.identity == row.owner, &node.node.cluster.routing);
+            let is_owner = node.identity == row.owner;
+            let routing = &node.node.cluster.routing;
             if node.serves_slot(slot) != is_owner {
                 return Some(format!("slot {slot} of {:?}: host {host} executes it or not", row.owner));
             }

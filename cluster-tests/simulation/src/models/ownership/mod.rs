@@ -100,7 +100,8 @@ impl Model for Config {
         State { world, left: ExplorationBudget(faults, writes, deviations) }: &State,
         actions: &mut Vec<Action>,
     ) {
-        let (mut prompt, timed) = (world.immediate_moves(self), world.timed_moves(self));
+        let mut prompt = world.immediate_moves(self);
+        let timed = world.timed_moves(self);
         if *deviations > 0 {
             let lost = prompt.iter().filter_map(|next| if let Move::Deliver(link) = next { Some(*link) } else { None });
             actions.extend(lost.filter(|(is_control, ..)| *is_control).map(Action::Lose));
@@ -274,7 +275,8 @@ fn properties_hold_for_four_nodes() {
 /// effect and its row.
 #[test]
 fn properties_hold_just_after_a_fault_among_three_replicas() {
-    let (policy, bounds) = (Available, ExplorationBudget(1, 1, 1));
+    let policy = Available;
+    let bounds = ExplorationBudget(1, 1, 1);
     let config =
         Config { nodes: 4, replicas: 3, policy, write_acks: 0, is_whole_database: false, bounds, planted: None };
     config.checker().target_max_depth(20).spawn_bfs().join().assert_properties();

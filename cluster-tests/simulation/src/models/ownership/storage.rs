@@ -96,7 +96,8 @@ impl Storage for StorageAtTime<'_> {
     }
 
     fn change_list(&self, _: u16, _: usize) -> Option<ChangeList> {
-        let (Self(storage, now), mut list) = (self, self.0.list.clone());
+        let Self(storage, now) = self;
+        let mut list = self.0.list.clone();
         let is_open = |change: &Change| storage.is_sealed && storage.confirmed.is_some_and(|seq| change.seq > seq);
         list.changes.retain(|change| !is_open(change) || change.kind != Kind::Absent);
         for change in &mut list.changes {
@@ -168,9 +169,11 @@ impl ModelStorage {
     fn copy_slot_to(&mut self, to: Identity, rejoin: Option<(SlotPosition, bool, Row)>, sent: &mut OutgoingRecords) {
         self.links.retain(|(known, _)| *known != to);
         self.links.push((to, false));
-        let (at, lacks) = (self.list.at, rejoin.as_ref().map(|rejoin| rejoin.1));
+        let at = self.list.at;
+        let lacks = rejoin.as_ref().map(|rejoin| rejoin.1);
         sent.push((to, Record::FillBegin { at, history: self.list.history.clone(), rejoin }));
-        let (value, has_old) = (lacks.unwrap_or(true).then_some(self.value), lacks.is_none().then_some(self.has_old));
+        let value = lacks.unwrap_or(true).then_some(self.value);
+        let has_old = lacks.is_none().then_some(self.has_old);
         sent.extend(self.outdating_changes_record().map(|record| (to, record)));
         sent.push((to, Record::FillEnd { at, value, has_old }));
     }
@@ -187,7 +190,8 @@ impl ModelStorage {
     }
 
     fn become_owner(&mut self, epoch: u64, start: EpochStartData, replicas: &[Identity], sent: &mut OutgoingRecords) {
-        let (before, data) = (self.list.at, self.data);
+        let before = self.list.at;
+        let data = self.data;
         self.stop_replicating_where(|(to, _)| !replicas.contains(to), sent);
         let is_flushed = matches!(start, EpochStartData::Empty | EpochStartData::WholeDatabase);
         if is_flushed {
@@ -262,7 +266,8 @@ impl ModelStorage {
 
     /// Applies a record of an owner, and returns the reply. `is_owners`: this node follows the sender.
     pub(super) fn apply(&mut self, record: Record, me: Identity, is_owners: bool, now: u32) -> Option<Record> {
-        let (mine, is_whole) = (self.list.at, self.data == Data::Whole);
+        let mine = self.list.at;
+        let is_whole = self.data == Data::Whole;
         let follows = |epoch| epoch == mine.epoch && epoch >= self.epoch_min;
         let epoch = match record {
             Record::Effect { at, value, kind } if is_whole && follows(at.epoch) && at.seq == mine.seq + 1 => {

@@ -123,7 +123,8 @@ impl World {
             sees: (1 << config.nodes) - 1,
             witnesses: Witnesses::default(),
         };
-        let (nodes, links) = (vec![node; config.nodes], BTreeMap::new());
+        let nodes = vec![node; config.nodes];
+        let links = BTreeMap::new();
         let mut world = Self {
             nodes,
             links,
@@ -175,7 +176,8 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: Identity, packet: Packet) {
-        let (to, is_control) = (index(to), !matches!(packet, Packet::Record(_)));
+        let to = index(to);
+        let is_control = !matches!(packet, Packet::Record(_));
         let is_lost = is_control && contains_node(self.cut, from) != contains_node(self.cut, to);
         if contains_node(self.nodes[from].sees, to) && !contains_node(self.crashed, to) && !is_lost {
             let queue = self.links.entry((is_control, from, to)).or_default();
@@ -204,7 +206,10 @@ impl World {
 
     /// Runs the real [`step`] on a node, and carries out its outputs.
     pub(super) fn step_node(&mut self, config: &Config, at: usize, input: Input) {
-        let (now, sees, forgotten, me) = (self.now(), self.nodes[at].sees, self.forgotten, identity(at));
+        let now = self.now();
+        let sees = self.nodes[at].sees;
+        let forgotten = self.forgotten;
+        let me = identity(at);
         let all = 0..self.nodes.len();
         let others = self.peers_seen_alive(at);
         let context = Context {
@@ -228,7 +233,8 @@ impl World {
             is_whole_database: config.is_whole_database,
             held: StorageAtTime(&self.nodes[at].storage, now).local_data_state(0),
         };
-        let (node, is_timer) = (&mut self.nodes[at], matches!(input, Input::Timer(_)));
+        let node = &mut self.nodes[at];
+        let is_timer = matches!(input, Input::Timer(_));
         let before = node.row.clone();
         let mut outputs = step(&mut node.slot, &mut node.row, input, &context);
         // Orders come first and broadcasts last, as in the `Coordinator`.
@@ -282,7 +288,8 @@ impl World {
 
     /// The next input by which an owner works towards the placement, as `coordinator::reconcile` does.
     fn next_reconcile_input(&self, config: &Config, at: usize) -> Option<Input> {
-        let (Node { slot, row, .. }, planned) = (&self.nodes[at], self.planned_holders(config, at));
+        let Node { slot, row, .. } = &self.nodes[at];
+        let planned = self.planned_holders(config, at);
         let may_move = self.has_quorum(at) && slot.is_settled(row);
         let is_survivor = !self.has_quorum(at) && config.policy == PartitionPolicy::Available;
         let is_here = planned[0] == row.owner;
@@ -308,8 +315,8 @@ impl World {
                 (contains_node(self.nodes[at].sees, other) != self.can_reach(at, other))
                     .then_some(Move::Notice(at, other)),
             );
-            let (Node { slot, witnesses, sees, .. }, sees_back) =
-                (&self.nodes[at], contains_node(self.nodes[other].sees, at));
+            let Node { slot, witnesses, sees, .. } = &self.nodes[at];
+            let sees_back = contains_node(self.nodes[other].sees, at);
             let is_asked =
                 slot.is_unproven_after_freeze() && at != other && !witnesses.answered.contains(&identity(other));
             moves.extend(
@@ -393,8 +400,10 @@ impl World {
     }
 
     fn deliver(&mut self, config: &Config, link: Link) {
-        let ((_, from, to), now) = (link, self.now());
-        let (sender, packet) = (identity(from), self.pop_packet(link));
+        let (_, from, to) = link;
+        let now = self.now();
+        let sender = identity(from);
+        let packet = self.pop_packet(link);
         let Node { slot, row, storage, sees, .. } = &mut self.nodes[to];
         let is_fed = |epoch| storage.position().epoch == epoch && storage.links.iter().any(|link| link.0 == sender);
         match packet {
@@ -439,8 +448,10 @@ impl World {
     }
 
     pub(super) fn write(&mut self, config: &Config, executor: usize, is_set: bool) {
-        let (number, mut sent) = (self.now() as u8 + 1, Vec::new());
-        let (value, row) = (is_set.then_some(number), self.nodes[executor].row.clone());
+        let number = self.now() as u8 + 1;
+        let mut sent = Vec::new();
+        let value = is_set.then_some(number);
+        let row = self.nodes[executor].row.clone();
         self.nodes[executor].storage.write(value, number.into(), &mut sent);
         let is_planned_owner =
             |node: &usize| row.has_holder(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
@@ -481,7 +492,8 @@ impl World {
         self.cut = 0;
         for at in (0..self.nodes.len()).filter(|at| contains_node(frozen, *at)) {
             if self.nodes.iter().any(|node| !contains_node(node.sees, at)) {
-                let (others, node) = (self.peers_seen_alive(at), &mut self.nodes[at]);
+                let others = self.peers_seen_alive(at);
+                let node = &mut self.nodes[at];
                 let known_before =
                     if node.slot.is_unproven_after_freeze() { node.witnesses.known_before.clone() } else { others };
                 node.witnesses = Witnesses { known_before, ..Witnesses::default() };
@@ -531,7 +543,8 @@ impl World {
     /// Whether the slot has one owner and its replicas, all with the same row and data.
     pub(super) fn is_settled(&self, config: &Config) -> bool {
         let Some(first) = self.running().next() else { return true };
-        let (owner, planned) = (&self.nodes[first], self.planned_holders(config, first));
+        let owner = &self.nodes[first];
+        let planned = self.planned_holders(config, first);
         let is_right = |at: usize| {
             let Node { slot, row, storage, .. } = &self.nodes[at];
             let has_same = (storage.value, storage.has_old) == (owner.storage.value, owner.storage.has_old);

@@ -53,7 +53,8 @@ impl History {
         };
         let slowest =
             |rank: usize| pulses.iter().filter_map(|it| Some(it.latency_ns?[rank])).max().map(|ns| ns as f32 / 1000.0);
-        let (hits, loads) = (rate(|it| it.hits), rate(|it| it.misses));
+        let hits = rate(|it| it.hits);
+        let loads = rate(|it| it.misses);
         let mut points = self.points.lock();
         if points.len() == POINTS_MAX {
             points.pop_front();
@@ -109,7 +110,8 @@ fn describe_status_changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(
         (false, true) => changes.push((Severity::Ok, "This node has a quorum again.".to_owned())),
         _ => {}
     }
-    let (was_moving, left) = (before.rebalancing.slots_left > 0, now.rebalancing.slots_left);
+    let was_moving = before.rebalancing.slots_left > 0;
+    let left = now.rebalancing.slots_left;
     // Compare the plans, because some slots have moved before the next status is seen.
     let planned_before = |id| before.members.iter().find(|it| &it.id == id).map_or(0, |it| it.slots_planned);
     let gained: u32 = now.members.iter().map(|it| it.slots_planned.saturating_sub(planned_before(&it.id))).sum();

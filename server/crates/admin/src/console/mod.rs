@@ -169,7 +169,8 @@ fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value>
 }
 
 async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUser) -> Json<Value> {
-    let (node, history) = (&console.node, &console.history);
+    let node = &console.node;
+    let history = &console.history;
     let gathered = gather_member_details(node).await;
     let status = node.cluster_status_with_own_stats(node.count_keys().owned);
     let Advice { forecast, invalidators, .. } = node.advise(&gathered, &visitor.user);
@@ -206,9 +207,12 @@ async fn serve_advice(State(console): State<Arc<Console>>, visitor: RequestUser)
 
 /// The flags with which a tool reaches this node as the visitor. Files are those on the node's machine.
 fn target_flags(node: &Node, visitor: &RequestUser) -> Vec<String> {
-    let (status, settings) = (node.cluster_status(), node.settings.load());
+    let status = node.cluster_status();
+    let settings = node.settings.load();
     let Some(me) = status.me() else { return Vec::new() };
-    let (addr, user, tls) = (me.named(me.addrs.client).to_string(), visitor.user.name(), &settings.tls);
+    let addr = me.named(me.addrs.client).to_string();
+    let user = visitor.user.name();
+    let tls = &settings.tls;
     let mut flags = vec!["--node", &addr];
     if me.addrs.for_clients(false).is_none() {
         flags.extend([
@@ -250,7 +254,9 @@ async fn serve_key_statistics(
         hides_names |= !may;
         may
     };
-    let (mut hot, mut rules, mut slow) = (BTreeMap::<_, u64>::new(), BTreeMap::<&str, RuleCounts>::new(), Vec::new());
+    let mut hot = BTreeMap::<_, u64>::new();
+    let mut rules = BTreeMap::<&str, RuleCounts>::new();
+    let mut slow = Vec::new();
     for member in &gathered.members {
         for key in member.hot_keys.iter().filter(|key| may_see(Some(key.db), &key.name)) {
             *hot.entry((key.db, &key.name)).or_default() += key.reads_per_s;
@@ -285,7 +291,8 @@ async fn serve_key_lookup(
     visitor: RequestUser,
     RawQuery(query): RawQuery,
 ) -> Result<Json<Value>, ErrorResponse> {
-    let (node, query) = (&console.node, query.unwrap_or_default().replace('+', " "));
+    let node = &console.node;
+    let query = query.unwrap_or_default().replace('+', " ");
     let field = |name| query.split('&').find_map(|pair| pair.strip_prefix(name));
     let db = field("db=").map_or(Some(0), |db| db.parse().ok()).filter(|db| *db < DATABASES);
     let db = db.ok_or(ErrorResponse(StatusCode::BAD_REQUEST, "The database must be a number from 0 to 15."))?;
@@ -298,7 +305,9 @@ async fn serve_key_lookup(
         .fetch_key_facts(db, &name)
         .await
         .map_err(|reason| ErrorResponse(StatusCode::SERVICE_UNAVAILABLE, reason))?;
-    let (status, settings, slot) = (node.cluster_status(), node.settings.load(), node.store.key(db, &name).slot);
+    let status = node.cluster_status();
+    let settings = node.settings.load();
+    let slot = node.store.key(db, &name).slot;
     let range = status.ranges.iter().find(|range| range.last >= slot);
     let name_of = |place: &u16| status.member(*place).map(|member| &member.name);
     Ok(Json(json!({

@@ -101,8 +101,8 @@ pub(super) struct Copier<'a> {
 
 impl<'a> Copier<'a> {
     pub(super) fn new(job: &'a Job<'a>, from: Option<&Target>, to: &Target, slots: Option<SlotBits>) -> Result<Self> {
-        let (source, mut destination) =
-            (from.map(ServerConnection::connect).transpose()?, ServerConnection::connect(to)?);
+        let source = from.map(ServerConnection::connect).transpose()?;
+        let mut destination = ServerConnection::connect(to)?;
         let format = match job.transfer.format {
             None if job.transfer.is_export => Some(if destination.info_field("server", "valkey_version")?.is_some() {
                 Format::Valkey
@@ -194,8 +194,10 @@ impl<'a> Copier<'a> {
     }
 
     fn write_keys_in_one_pipeline(&mut self, db: usize, keys: &[DumpedKey]) -> Result<u64> {
-        let (report, transfer) = (&self.job.report, self.job.transfer);
-        let (mut requests, mut sent) = (Requests::default(), Vec::new());
+        let report = &self.job.report;
+        let transfer = self.job.transfer;
+        let mut requests = Requests::default();
+        let mut sent = Vec::new();
         for DumpedKey { key, payload, deadline_ms } in keys {
             if payload.is_some() && !self.check_db_or_report_key(db, key) {
                 continue;
@@ -327,7 +329,9 @@ impl<'a> Copier<'a> {
     /// Copies the content of an RDB file. Returns the bytes that were read beyond its end, and the database in which a
     /// replication stream continues.
     pub(super) fn import_rdb(&mut self, rdb: &mut dyn Read) -> Result<(Vec<u8>, usize)> {
-        let (mut libraries, mut stream_db, job) = (Vec::new(), None, self.job);
+        let mut libraries = Vec::new();
+        let mut stream_db = None;
+        let job = self.job;
         let other = |record: Record<'_>| match record {
             Record::Library(text) => libraries.push(text.to_vec()),
             Record::Module { name, key: Some(key) } => {
@@ -561,7 +565,10 @@ fn read_rdb_in_batches(
     mut other: impl FnMut(Record<'_>),
     mut visit: impl FnMut(usize, &[DumpedKey]) -> Result<()>,
 ) -> Result<Vec<u8>> {
-    let (mut batch, mut batch_db, mut bytes, mut now_ms) = (Vec::new(), 0, 0, clock::unix_ms());
+    let mut batch = Vec::new();
+    let mut batch_db = 0;
+    let mut bytes = 0;
+    let mut now_ms = clock::unix_ms();
     let rest = file::read(rdb, &EncodingLimits::default(), |record| {
         let Record::Key { db, key, deadline_ms, value } = &record else {
             other(record);
@@ -577,7 +584,8 @@ fn read_rdb_in_batches(
             (bytes, now_ms) = (0, clock::unix_ms());
         }
         (batch_db, bytes) = (*db, bytes + payload.len());
-        let (key, deadline_ms) = (Bytes::copy_from_slice(key), deadline_ms.unwrap_or(0));
+        let key = Bytes::copy_from_slice(key);
+        let deadline_ms = deadline_ms.unwrap_or(0);
         batch.push(DumpedKey { key, payload: Some(payload.into()), deadline_ms });
         Ok::<_, TransferError>(())
     })?;

@@ -149,8 +149,10 @@ fn verify_written_file(job: &Job<'_>, path: &Path, wanted: &ContentDigest) -> Re
 
 fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &Path) -> Result<ContentDigest> {
     let mut content = ContentDigest { began_ms: clock::unix_ms(), ..ContentDigest::default() };
-    let (format, failed) = (job.transfer.format, |error| file_error(path, error));
-    let (mut writer, mut records) = (Writer::begin(file, format).map_err(failed)?, RecordBuffer::default());
+    let format = job.transfer.format;
+    let failed = |error| file_error(path, error);
+    let mut writer = Writer::begin(file, format).map_err(failed)?;
+    let mut records = RecordBuffer::default();
     records.push_aux("redis-ver", REDIS_VERSION.as_bytes());
     records.push_aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
     for text in source.libraries()? {
@@ -162,7 +164,8 @@ fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &P
     for (db, count) in databases {
         records.push_db_size(db, count as usize);
         // Skip keys that SCAN returns twice, because Redis refuses a file with duplicate keys.
-        let (mut next, mut seen) = (Some(Bytes::from_static(b"0")), HashSet::new());
+        let mut next = Some(Bytes::from_static(b"0"));
+        let mut seen = HashSet::new();
         while let Some(cursor) = next {
             job.check_not_aborted()?;
             let mut keys;

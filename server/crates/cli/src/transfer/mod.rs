@@ -153,7 +153,8 @@ fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
 }
 
 fn copy_between_servers(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
-    let (mut source, mut destination) = (ServerConnection::connect(from)?, ServerConnection::connect(to)?);
+    let mut source = ServerConnection::connect(from)?;
+    let mut destination = ServerConnection::connect(to)?;
     if source.has_same_keys_as(&mut destination)? {
         let problem = "are the same server, or members of the same cluster";
         return Err(TransferError::Other(format!("{} and {} {problem}", from.node, to.node)));

@@ -166,7 +166,8 @@ impl ServerConnection {
 
     /// Sends requests, and retries them after transient errors. The requests must be safe to run twice.
     pub(super) fn send_with_retries(&mut self, db: usize, requests: &Requests) -> Result<Vec<Value>> {
-        let (began, mut is_told) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut is_told = false;
         loop {
             let failure = match self.send_once(db, requests) {
                 Ok(replies) => match replies.iter().filter_map(Value::as_error).find(|error| is_transient(error)) {

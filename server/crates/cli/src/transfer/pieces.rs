@@ -109,14 +109,18 @@ impl Reader<'_> {
     /// Pushes and pops at the head shift the indexes. So pieces overlap, and each continues behind the last elements
     /// that were read. If these are gone, they are dropped, and earlier ones take their part.
     fn list(&mut self) -> Result<List> {
-        let (mut read, mut next, mut dropped, mut losses) = (Vec::<Value>::new(), 0_usize, 0, 0);
+        let mut read = Vec::<Value>::new();
+        let mut next = 0_usize;
+        let mut dropped = 0;
+        let mut losses = 0;
         while losses < LOST_PLACES_MAX {
             let asked = Cell::new((0, 0));
             let piece = self.piece("LRANGE", &[], |count| {
                 asked.set((next.saturating_sub(count.div_ceil(2)), next + count));
                 format!("{} {}", asked.get().0, asked.get().1 - 1)
             })?;
-            let (piece, (from, to)) = (items(&piece), asked.get());
+            let piece = items(&piece);
+            let (from, to) = asked.get();
             let anchor = &read[read.len().saturating_sub(ANCHOR_ELEMENTS_MAX.min(next - from))..];
             let ends = (0..=piece.len()).filter(|end| piece[..*end].ends_with(anchor));
             let Some(end) = ends.min_by_key(|end| end.abs_diff(next - from)) else {
@@ -146,7 +150,8 @@ impl Reader<'_> {
         command: &str,
         add: impl Fn(&mut Self, &mut T, &[Value]) -> Result<()>,
     ) -> Result<T> {
-        let (mut collection, mut cursor) = (T::default(), b"0".to_vec());
+        let mut collection = T::default();
+        let mut cursor = b"0".to_vec();
         loop {
             let piece = self.piece(command, &[&cursor], |count| format!("COUNT {count}"))?;
             add(self, &mut collection, items(item(&piece, 1)))?;
@@ -194,7 +199,8 @@ impl Reader<'_> {
 
     /// Visits the rows of XRANGE or XPENDING up to the id `last`.
     fn rows(&mut self, command: &str, group: &[&[u8]], last: Id, mut visit: impl FnMut(Id, &Value)) -> Result<()> {
-        let (mut next, keyword) = (Some(Id::MIN), if group.is_empty() { "COUNT" } else { "" });
+        let mut next = Some(Id::MIN);
+        let keyword = if group.is_empty() { "COUNT" } else { "" };
         while let Some(from) = next {
             let range = format!("{}-{} {}-{}", from.ms, from.seq, last.ms, last.seq);
             let piece = self.piece(command, group, |count| format!("{range} {keyword} {count}"))?;
@@ -217,7 +223,8 @@ impl Reader<'_> {
 
     /// Reads the groups first, so that none has passed an entry that the result lacks.
     fn stream(&mut self) -> Result<Stream> {
-        let (mut stream, limit) = (Stream::default(), self.limits.stream_node_limit());
+        let mut stream = Stream::default();
+        let limit = self.limits.stream_node_limit();
         let time_ms = |idle: &Value| number(idle).map(|idle_ms| clock::unix_ms().saturating_sub(idle_ms));
         for info in items(&self.query("XINFO GROUPS", &[], "")?) {
             let name = bytes(field(info, "name"));
@@ -229,10 +236,8 @@ impl Reader<'_> {
             }
             let exact_ms = self.delivery_times_ms(name, number(field(info, "pending")).unwrap_or(0))?;
             self.rows("XPENDING", &[name], Id::MAX, |id, row| {
-                let (delivered_ms, deliveries) = (
-                    exact_ms.get(&id).copied().or(time_ms(item(row, 2))).unwrap_or(0),
-                    number(item(row, 3)).unwrap_or(1),
-                );
+                let delivered_ms = exact_ms.get(&id).copied().or(time_ms(item(row, 2))).unwrap_or(0);
+                let deliveries = number(item(row, 3)).unwrap_or(1);
                 let owner = bytes(item(row, 1));
                 let consumer =
                     group.find_consumer(owner).unwrap_or_else(|| group.find_or_add_consumer(owner, delivered_ms).0);
@@ -240,7 +245,8 @@ impl Reader<'_> {
             })?;
             _ = stream.add_group(name, group);
         }
-        let (info, log) = (self.query("XINFO STREAM", &[], "")?, &mut stream.log);
+        let info = self.query("XINFO STREAM", &[], "")?;
+        let log = &mut stream.log;
         let last = id(field(&info, "last-generated-id"));
         self.count = 1;
         self.rows("XRANGE", &[], last, |id, row| log.append(id, pairs(items(item(row, 1))), limit))?;

@@ -240,7 +240,10 @@ impl Replica<'_, '_> {
     fn follow(&mut self, link: &mut Client) -> Result<()> {
         let job = self.copier.job;
         job.report.begin_following(&self.source.node);
-        let (mut end, mut acked, mut heard, mut rests_until) = (None, None::<Instant>, Instant::now(), Instant::now());
+        let mut end = None;
+        let mut acked = None::<Instant>;
+        let mut heard = Instant::now();
+        let mut rests_until = Instant::now();
         loop {
             job.check_no_copier_failed()?;
             if end.is_none() && job.is_stopped.load(Relaxed) {
@@ -273,7 +276,8 @@ impl Replica<'_, '_> {
 
     /// Handles the writes that have arrived. Returns whether there were any.
     fn forward_received_writes(&mut self, link: &mut Client) -> Result<bool> {
-        let (mut batch, mut count) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut count = 0;
         let waited = link.read_available();
         while let Some((Value::Array(words), len)) = link.take_value()? {
             count += 1;
@@ -292,7 +296,8 @@ impl Replica<'_, '_> {
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let number = |at: usize| words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<usize>().ok());
         position.offset += len;
-        let (db, offset) = (position.db, position.offset);
+        let db = position.db;
+        let offset = position.offset;
         match name.as_str() {
             "select" => position.db = number(1).unwrap_or(db),
             name if IGNORED_COMMANDS.contains(&name) => {}

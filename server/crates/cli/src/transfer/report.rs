@@ -196,7 +196,8 @@ impl Report {
         if copied.is_err() && state.copied == 0 {
             return copied;
         }
-        let (keys, seconds) = (|count| counted(count, "key", "keys"), self.began.elapsed().as_secs_f32());
+        let keys = |count| counted(count, "key", "keys");
+        let seconds = self.began.elapsed().as_secs_f32();
         let libraries = counted(state.libraries.len() as u64, "library", "libraries");
         let mut lines = vec![format!("Copied: {} and {libraries} of functions, in {seconds:.1} s", keys(state.copied))];
         lines.extend((state.writes > 0).then(|| format!("Followed: {}", counted(state.writes, "write", "writes"))));

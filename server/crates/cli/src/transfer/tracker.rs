@@ -77,7 +77,8 @@ impl Tracker {
 
 /// Copies all keys, and then their changes until a signal stops this tool. Starts over after a flush or a broken link.
 pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
-    let (job, mut broken) = (copier.job, None::<Instant>);
+    let job = copier.job;
+    let mut broken = None::<Instant>;
     loop {
         let tracker = Tracker::connect(source).inspect(|_| broken = None);
         let reason = match tracker.and_then(|mut tracker| copy_and_track_changes(copier, &mut tracker, source)) {
@@ -108,7 +109,8 @@ fn copy_and_track_changes(copier: &mut Copier<'_>, tracker: &mut Tracker, source
             job.report.begin_following(&source.node);
         }
         job.check_no_copier_failed()?;
-        let (is_last, began) = (job.is_stopped.load(Relaxed), Instant::now());
+        let is_last = job.is_stopped.load(Relaxed);
+        let began = Instant::now();
         if is_last {
             thread::sleep(INVALIDATION_WAIT);
         }

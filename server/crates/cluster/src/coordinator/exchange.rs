@@ -101,7 +101,8 @@ impl Coordinator {
     }
 
     pub(super) fn send_digest(&self, io: &mut Io<'_>, to: Identity) {
-        let (ranges, placement) = (self.table.digests().to_vec(), self.placement.as_ref().map(Placement::rank));
+        let ranges = self.table.digests().to_vec();
+        let placement = self.placement.as_ref().map(Placement::rank);
         io.send(to, CoordinatorMessage::Digest(TableDigest { ranges, placement }));
     }
 }

@@ -62,7 +62,8 @@ struct MembershipSummary {
 
 impl MembershipSummary {
     fn of(view: &View, me: Identity) -> Self {
-        let (counted, live) = (view.quorum_population(), view.live().map(|member| member.info.identity));
+        let counted = view.quorum_population();
+        let live = view.live().map(|member| member.info.identity);
         let others: Vec<Identity> = live.filter(|member| *member != me).collect();
         let standings = view.standings().map(|(member, standing)| (member.info.identity, standing));
         let standings = standings.map(|(node, standing)| (node.id, (node.generation, standing))).collect();

@@ -210,7 +210,8 @@ mod tests {
         let mut coordinator = Coordinator::new(node(1), settings, Box::new(BalancedPlacer), 1);
         for (slot, nodes) in (0..).zip(rows) {
             let mut nodes = nodes.iter().copied().map(node);
-            let (owner, replicas) = (nodes.next().unwrap(), nodes.collect());
+            let owner = nodes.next().unwrap();
+            let replicas = nodes.collect();
             coordinator.table.merge(&Row { replicas, ..Row::first(slot, owner, Claim::firm(1)) });
         }
         let placement: Vec<Vec<Identity>> =

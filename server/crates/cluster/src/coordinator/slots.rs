@@ -107,10 +107,14 @@ impl Coordinator {
             is_whole_database: self.settings.whole_slots.contains(&slot),
             held: io.storage.local_data_state(slot),
         };
-        let (mut row, mut state) = (before.clone(), self.slots.get(slot).clone());
-        let (was_owner, was_serving, was_handing_off) = (state.is_owner(), state.is_serving(), state.is_handing_off());
+        let mut row = before.clone();
+        let mut state = self.slots.get(slot).clone();
+        let was_owner = state.is_owner();
+        let was_serving = state.is_serving();
+        let was_handing_off = state.is_handing_off();
         self.slots.unproven -= usize::from(state.is_unproven_after_freeze());
-        let (was_filling, was_settled) = (state.copy_targets().to_vec(), state.is_settled(&before));
+        let was_filling = state.copy_targets().to_vec();
+        let was_settled = state.is_settled(&before);
         let outputs = step(&mut state, &mut row, input, &context);
         self.slots.unproven += usize::from(state.is_unproven_after_freeze());
         self.reconcile.update_copies_per_peer(&was_filling, state.copy_targets());
@@ -243,7 +247,8 @@ impl Coordinator {
     pub fn flush(&mut self, io: &mut Io<'_>) {
         self.slots.is_urgent = false;
         for (to, messages) in std::mem::take(&mut self.slots.unsent) {
-            let (mut batch, mut changes) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut changes = 0;
             for message in messages {
                 changes += message.changes().map_or(0, |list| list.changes.len());
                 batch.push(message);

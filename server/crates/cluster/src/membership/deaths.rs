@@ -66,7 +66,8 @@ impl RefusedConnectionReports {
     /// this node (`me`) is enough. `live` lists the other live members. One that has itself refused a connection from
     /// `me` is probably dead too, so it is not counted.
     fn is_death_confirmed(&self, of: Identity, me: Identity, live: impl Iterator<Item = Identity>) -> bool {
-        let (mut witnesses, mut findings) = (1, usize::from(self.has_report(of, me)));
+        let mut witnesses = 1;
+        let mut findings = usize::from(self.has_report(of, me));
         for by in live.filter(|by| !self.has_report(*by, me)) {
             witnesses += 1;
             findings += usize::from(self.has_report(of, by));

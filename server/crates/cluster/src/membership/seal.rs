@@ -276,7 +276,8 @@ mod tests {
 
     #[test]
     fn forged_number_does_not_block_genuine_datagrams() {
-        let (mut receiver, mut sender) = (sealer(1, 9, 5), sealer(1, 7, 5));
+        let mut receiver = sealer(1, 9, 5);
+        let mut sender = sealer(1, 7, 5);
         let mut forged = sender.seal(b"news").unwrap();
         forged[MAGIC.len() + 16] = 0xff;
         assert_eq!(receiver.open(&forged), Err(SealError::Forged));
@@ -286,7 +287,8 @@ mod tests {
     #[test]
     fn datagram_of_an_earlier_run_is_rejected_after_one_of_a_later_run() {
         let mut receiver = sealer(1, 9, 5);
-        let (mut earlier, mut later) = (sealer(1, 7, 5), sealer(1, 7, 6));
+        let mut earlier = sealer(1, 7, 5);
+        let mut later = sealer(1, 7, 6);
         assert!(receiver.open(&earlier.seal(b"a").unwrap()).is_ok());
         assert!(receiver.open(&later.seal(b"b").unwrap()).is_ok());
         assert_eq!(receiver.open(&earlier.seal(b"c").unwrap()), Err(SealError::Repeated));
@@ -298,7 +300,8 @@ mod tests {
         fn reordered_datagrams_are_each_opened_once(
             order in Just((0..100_usize).collect::<Vec<_>>()).prop_shuffle(),
         ) {
-            let (mut receiver, mut sender) = (sealer(1, 9, 5), sealer(1, 7, 5));
+            let mut receiver = sealer(1, 9, 5);
+            let mut sender = sealer(1, 7, 5);
             let datagrams: Vec<_> = (0..100).map(|_| sender.seal(b"news").unwrap()).collect();
             for at in &order {
                 prop_assert!(receiver.open(&datagrams[*at]).is_ok());

@@ -54,7 +54,8 @@ fn only_other_member_is_dead_as_soon_as_its_address_refuses() {
 
 #[test]
 fn node_refutes_a_report_that_it_has_left() {
-    let (mut node, left) = (single_node_membership(1), MemberInfo { is_leaving: true, version: 9, ..info(1, 1) });
+    let mut node = single_node_membership(1);
+    let left = MemberInfo { is_leaving: true, version: 9, ..info(1, 1) };
     node.on_exchange(0, info(2, 1).identity, Exchange::Entries { entries: vec![live_record(left)], wanted: vec![] });
     assert_eq!((node.me().version, node.me().is_leaving), (10, false));
 }
@@ -71,7 +72,8 @@ fn cluster_that_has_begun_to_stop_admits_no_node() {
 #[test]
 fn restarted_node_replaces_its_earlier_run_at_once() {
     let mut node = single_node_membership(1);
-    let (old, new) = (info(2, 1), info(2, 2));
+    let old = info(2, 1);
+    let new = info(2, 2);
     node.on_joiner(0, old.clone());
     node.on_joiner(1, new.clone());
     let view = node.view();

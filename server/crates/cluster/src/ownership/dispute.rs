@@ -112,7 +112,8 @@ impl Step<'_> {
     /// freeze, drops the replicas and all keys except those of a whole database.
     pub(super) fn resume_in_new_epoch(&mut self, rival: &Row) {
         let provisional = self.row.claim.max(rival.claim).next_provisional().provisional;
-        let (claim, epoch) = (Claim { provisional, ..self.row.claim }, self.row.next_epoch(0, self.context.me));
+        let claim = Claim { provisional, ..self.row.claim };
+        let epoch = self.row.next_epoch(0, self.context.me);
         let row = Row { epoch, version: 1, claim, ..self.row.clone() };
         self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
         self.is_admitted = rival.owner != row.owner && self.context.is_alive(&rival.owner);

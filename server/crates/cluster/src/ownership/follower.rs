@@ -41,7 +41,8 @@ impl Step<'_> {
     /// quorum has confirmed it, this node should take over instead. Returns which data this node then keeps, or `None`
     /// to accept `row`.
     pub(super) fn takeover_instead_of_empty_claim(&self, row: &Row) -> Option<EpochStartData> {
-        let (known, me) = (self.row.claim, self.context.me);
+        let known = self.row.claim;
+        let me = self.context.me;
         let begins_empty = row.claim.is_empty && !known.is_empty && row.claim.firm == known.firm;
         let has_data = self.data.is_some_and(|data| self.is_failover_candidate(&me, data));
         let may_be_old = self.slot.lacks_proof || self.context.is_lagging;
@@ -204,7 +205,8 @@ impl Step<'_> {
     /// Takes the slot over. The claim is provisional even if this node sees a quorum. This node may just have been cut
     /// off: it then declares the members dead one by one, and may see the owner dead while the rest still seem alive.
     pub(super) fn fail_over(&mut self, replicas: Vec<Identity>, start: EpochStartData) {
-        let (me, before) = (self.context.me, &*self.row);
+        let me = self.context.me;
+        let before = &*self.row;
         let is_learner = |node: &Identity| *node != me && !replicas.contains(node) && start == EpochStartData::Failover;
         let learners = before.holders().skip(1).copied().filter(is_learner).collect();
         let is_empty = before.claim.is_empty || start == EpochStartData::Empty;
@@ -225,7 +227,8 @@ impl Step<'_> {
     /// The nodes to ask for their state of the slot. With an empty list the slot waits without asking, and only the
     /// retry timer is set. `None`: the slot waits for nothing.
     pub(super) fn nodes_awaited_as_follower(&self) -> Option<Vec<Identity>> {
-        let (me, row) = (self.context.me, &*self.row);
+        let me = self.context.me;
+        let row = &*self.row;
         if self.slot.is_orphan() {
             return Some(if self.may_fail_over() { self.nodes_to_ask() } else { Vec::new() });
         }

@@ -281,7 +281,8 @@ impl Step<'_> {
     /// then.
     fn hand_off(&mut self, to: Identity) {
         self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
-        let (me, before) = (self.context.me, self.row.clone());
+        let me = self.context.me;
+        let before = self.row.clone();
         let replicas = [me].into_iter().chain(before.replicas.iter().copied().filter(|node| *node != to)).collect();
         *self.row = Row { epoch: before.next_epoch(0, me), version: 0, owner: to, replicas, ..before };
         self.set_role(Role::Follower);

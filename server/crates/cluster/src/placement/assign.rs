@@ -437,7 +437,8 @@ impl ReplicaAssigner<'_> {
         let count_max = |owner: usize| (partners[owner].part * PARTNER_SHARE_PERCENT_MAX).div_ceil(100);
         let index_of = |owner: usize, node: u16| partners[owner].nodes.iter().position(|partner| *partner == node);
         for item in items.clone() {
-            let (owner, node) = (self.owner_of(item), self.draft.replicas[item as usize]);
+            let owner = self.owner_of(item);
+            let node = self.draft.replicas[item as usize];
             match index_of(owner, node).filter(|&at| counts[owner][at] < count_max(owner)) {
                 Some(at) => counts[owner][at] += 1,
                 None if node != NO_NODE => {
@@ -455,7 +456,8 @@ impl ReplicaAssigner<'_> {
             |at: u32| (at / u32::from(SLOTS)) + (at * 6007 % u32::from(SLOTS)) * self.draft.replica_count as u32;
         let order: Vec<u32> = items.map(mixed).collect();
         for &item in order.iter().cycle().take(order.len() * 3) {
-            let (owner, node) = (self.owner_of(item), self.draft.replicas[item as usize]);
+            let owner = self.owner_of(item);
+            let node = self.draft.replicas[item as usize];
             self.excluded_nodes_or_zones(item, &mut excluded);
             let is_apart = |node: &u16| !excluded.contains(&self.draft.zones[usize::from(*node)]);
             let free = partners[owner].nodes.iter().zip(&counts[owner]).filter(|(_, count)| **count < count_max(owner));

@@ -38,7 +38,8 @@ impl Holders {
     /// a slot, the last one counts.
     pub(crate) fn of_rows(rows: impl IntoIterator<Item: Borrow<Row>, IntoIter: Clone>) -> Self {
         let rows = rows.into_iter().filter(|row| row.borrow().slot < SLOTS);
-        let (mut nodes, mut replica_count) = (BTreeSet::<Identity>::new(), 0);
+        let mut nodes = BTreeSet::<Identity>::new();
+        let mut replica_count = 0;
         for row in rows.clone() {
             let row = row.borrow();
             nodes.extend(row.replicas.iter().chain([&row.owner]));

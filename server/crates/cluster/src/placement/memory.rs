@@ -78,7 +78,8 @@ pub(crate) fn plan_by_memory(
         let held = holders(slot);
         while chosen.len() < count {
             let rank = |at: &usize| {
-                let (member, fits) = (members[*at], free[*at] >= bytes);
+                let member = members[*at];
+                let fits = free[*at] >= bytes;
                 let is_new_zone = member.zone.is_empty() || chosen.iter().all(|at| members[*at].zone != member.zone);
                 (fits, is_new_zone, free[*at], held.contains(&member.identity))
             };
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn weights_follow_maxmemory_if_all_members_have_one() {
-        let (large, small) = (member(1, 300, &[]), member(2, 30, &[]));
+        let large = member(1, 300, &[]);
+        let small = member(2, 30, &[]);
         assert_eq!(effective_weights(&[&large, &large, &small]), [142, 142, 14]);
         assert_eq!(effective_weights(&[&large, &small, &member(3, 0, &[])]), [100; 3]);
         let mut set = MemberInfo { weight: 200, ..member(3, 5000, &[]) };
@@ -133,7 +135,8 @@ mod tests {
 
     #[test]
     fn holder_of_a_large_database_keeps_it_and_gets_fewer_other_slots() {
-        let (full, empty) = (member(1, 100, &[(8, 90)]), member(2, 100, &[]));
+        let full = member(1, 100, &[(8, 90)]);
+        let empty = member(2, 100, &[]);
         let division = plan_by_memory(&[&full, &empty], |_| vec![full.identity], 0);
         assert_eq!(division, MemoryPlan { weights: vec![10, 100], whole_databases: vec![(8, vec![full.identity])] });
     }

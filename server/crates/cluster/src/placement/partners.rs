@@ -38,7 +38,8 @@ pub(super) struct ReplicaPartners {
 /// Chooses for each owner the few nodes that replicate its slots. Returns `None` if the cluster is so small that all
 /// nodes do. `loads` must count owned slots only.
 pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<ReplicaPartners>> {
-    let (count, least) = (draft.nodes.len(), PARTNERS_MIN.max(2 * draft.replica_count));
+    let count = draft.nodes.len();
+    let least = PARTNERS_MIN.max(2 * draft.replica_count);
     if count <= least + 1 {
         return None;
     }

@@ -88,7 +88,8 @@ fn eligible_nodes(nodes: &[Candidate]) -> Vec<&Candidate> {
 
 /// How many slots each of `nodes` owns, and how many it holds as owner or replica.
 fn owned_and_held_counts(placement: &Holders, nodes: &[&Candidate]) -> (Vec<u32>, Vec<u32>) {
-    let (mut owned, mut held) = (vec![0; nodes.len()], vec![0; nodes.len()]);
+    let mut owned = vec![0; nodes.len()];
+    let mut held = vec![0; nodes.len()];
     let index = |node| nodes.iter().position(|candidate| candidate.identity == node).expect("an able node");
     for slot in 0..SLOTS {
         owned[index(placement.owner(slot).expect("an owner"))] += 1;
@@ -129,7 +130,8 @@ proptest! {
         let weights: Vec<u32> = able.iter().map(|node| node.weight).collect();
         let placement = place(&nodes, &table, replicas);
         let (owned, held) = owned_and_held_counts(&placement, &able);
-        let (fair_owned, fair_held) = (shares(&weights, 1), shares(&weights, (replicas + 1).min(able.len())));
+        let fair_owned = shares(&weights, 1);
+        let fair_held = shares(&weights, (replicas + 1).min(able.len()));
         prop_assert!(is_balanced(&owned, &fair_owned), "{owned:?} {fair_owned:?}");
         prop_assert!(is_balanced(&held, &fair_held), "{held:?} {fair_held:?}");
     }

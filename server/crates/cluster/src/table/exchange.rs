@@ -74,7 +74,10 @@ impl RowBatch {
             let owner = number(row.owner);
             let replicas = row.replicas.iter().map(|replica| number(*replica)).collect();
             let learners = row.learners.iter().map(|learner| number(*learner)).collect();
-            let (slot, epoch, version, claim) = (row.slot, row.epoch, row.version, row.claim);
+            let slot = row.slot;
+            let epoch = row.epoch;
+            let version = row.version;
+            let claim = row.claim;
             batch.push_or_extend_run(RowRun { slot, len: 1, epoch, version, claim, owner, replicas, learners });
         }
         batch
@@ -95,7 +98,9 @@ impl RowBatch {
         let node = |number: &u16| self.nodes.get(usize::from(*number)).copied();
         let all = |numbers: &[u16]| numbers.iter().map(node).collect::<Option<Vec<_>>>();
         let first = || {
-            let (owner, replicas, learners) = (node(&run.owner)?, all(&run.replicas)?, all(&run.learners)?);
+            let owner = node(&run.owner)?;
+            let replicas = all(&run.replicas)?;
+            let learners = all(&run.learners)?;
             Some(Row {
                 slot: run.slot,
                 epoch: run.epoch,

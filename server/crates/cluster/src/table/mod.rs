@@ -323,7 +323,8 @@ impl NodeInterner {
         for (place, node) in others.iter_mut().zip(row.holders().skip(1)) {
             *place = self.intern(*node)?;
         }
-        let (owner, replicas_len) = (self.intern(row.owner)?, row.replicas.len() as u8);
+        let owner = self.intern(row.owner)?;
+        let replicas_len = row.replicas.len() as u8;
         Some(PackedRow { epoch: row.epoch, claim: row.claim, version: row.version, owner, others, replicas_len })
     }
 

@@ -45,7 +45,8 @@ proptest! {
     ) {
         let mut shuffled: Vec<Row> = rows.iter().chain(&rows).cloned().collect();
         fastrand::Rng::with_seed(seed).shuffle(&mut shuffled);
-        let (left, right) = (table_of(&rows), table_of(&shuffled));
+        let left = table_of(&rows);
+        let right = table_of(&shuffled);
         prop_assert_eq!(all_rows(&left), all_rows(&right));
         prop_assert_eq!(left.digests(), right.digests());
     }
@@ -69,7 +70,8 @@ proptest! {
         left in proptest::collection::vec(any_row(), 0..60),
         right in proptest::collection::vec(any_row(), 0..60),
     ) {
-        let (left, right) = (table_of(&left), table_of(&right));
+        let left = table_of(&left);
+        let right = table_of(&right);
         for range in 0..DIGEST_RANGE_COUNT {
             let is_same = left.slots_of_range(range).all(|slot| left.row(slot) == right.row(slot));
             prop_assert_eq!(left.digests()[range] == right.digests()[range], is_same);

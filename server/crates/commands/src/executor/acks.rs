@@ -61,7 +61,8 @@ impl Executor<'_, '_> {
         if spec.is_flush() && whole_database_slot_for(db, spec).is_none() {
             return self.check_replicas_for_flush(wanted);
         }
-        let (mut fewest, mut is_full) = (wanted, false);
+        let mut fewest = wanted;
+        let mut is_full = false;
         let slots = slots_of(db, spec, args, |slot| {
             if self.ks.holds(usize::from(slot) % rondache_store::SHARDS) {
                 let replicas = self.ks.listed_replica_count(slot);
@@ -94,7 +95,8 @@ impl Executor<'_, '_> {
     /// command must wait for new replicas.
     fn check_replicas_for_flush(&mut self, wanted: usize) -> Result<Option<ExecutionTarget>, CommandError> {
         let awaited = &self.node.cluster.awaited;
-        let (mut lacking, mut fewest) = (Vec::new(), wanted);
+        let mut lacking = Vec::new();
+        let mut fewest = wanted;
         self.ks.for_each_served_slot(|shard, slot| {
             let replicas = shard.listed_replica_count(slot);
             if replicas < wanted {
@@ -123,11 +125,13 @@ impl Executor<'_, '_> {
     /// is set, it waits even with `write-acks 0`, for the slots that have a replica.
     #[cold]
     pub(super) fn hold_flush_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
-        let (wanted, nth) = (self.settings.cluster.write_acks, self.served.map(|served| served.nth));
+        let wanted = self.settings.cluster.write_acks;
+        let nth = self.served.map(|served| served.nth);
         if wanted == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica() {
             return;
         }
-        let (mut listed, mut lagging) = (Vec::new(), Vec::new());
+        let mut listed = Vec::new();
+        let mut lagging = Vec::new();
         self.ks.for_each_served_slot(|shard, slot| {
             let written = WrittenSlot { slot, at: shard.position(slot) };
             listed.push((written, shard.listed_replica_stream_positions(slot)));
@@ -187,7 +191,8 @@ impl Executor<'_, '_> {
     pub(super) fn hold_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
         let nth = self.served.map(|served| served.nth);
-        let (unacked, may_lag) = (&mut self.scratch.unacked, self.node.cluster.awaited.has_lagging_replica());
+        let unacked = &mut self.scratch.unacked;
+        let may_lag = self.node.cluster.awaited.has_lagging_replica();
         self.ks.drain_written_slots(|shard, written| {
             let waiting_for = |replicas| UnackedWrite {
                 written,

@@ -248,7 +248,8 @@ impl Batch {
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
         let mut trailing_reads_offset = other.map_or(from, |other| other.end as usize);
         if is_full {
-            let (mut parser, mut args) = (RequestParser::new(RequestLimits::for_accepted_requests()), Vec::new());
+            let mut parser = RequestParser::new(RequestLimits::for_accepted_requests());
+            let mut args = Vec::new();
             while let Ok(ParseStep::Request { end, .. }) = parser.next(buf, at, &mut args) {
                 let name = (!args.is_empty()).then(|| Args::new(buf, &args).get(0));
                 if !name.and_then(rondache_protocol::command::lookup).is_some_and(is_read) {
@@ -656,7 +657,8 @@ impl Runner {
     ) -> BatchEnd {
         let now_ms = clock::unix_ms();
         session.client.note_activity(now_ms);
-        let (settings, caller) = (&*self.settings, session.caller);
+        let settings = &*self.settings;
+        let caller = session.caller;
         let keeps_replies = caller.is_node() || node.cluster.routing.is_clustered();
         let options = Options {
             access_policy: settings.access_policy(),
@@ -680,7 +682,8 @@ impl Runner {
             (conditions.role, conditions.began_paused) = (ExpiryRole::Replica, true);
         }
         executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !conditions.guards_writes);
-        let (batch, replies_from) = (&mut self.batch, out.len());
+        let batch = &mut self.batch;
+        let replies_from = out.len();
         // A bug in a command must affect only its own client.
         let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
         executor.timer.finish(executor.stats);

@@ -187,7 +187,8 @@ fn rerun_handler(
     args: &Args<'_>,
 ) -> RetryOutcome {
     let mut session = Session::for_request(waiting.client.clone(), &waiting.request_options);
-    let (mut reply, messages_before) = (Vec::new(), waiting.client.mailbox.received_count());
+    let mut reply = Vec::new();
+    let messages_before = waiting.client.mailbox.received_count();
     executor.ks.clear_written_slots();
     let called = executor.call_handler(
         &mut session,

@@ -199,7 +199,9 @@ impl<'e, 's> Executor<'e, 's> {
     /// The keyspace context (database, client, time) for a session's next command.
     #[inline(always)]
     pub(super) fn keyspace_context_for(&self, session: &Session) -> CommandContext {
-        let (db, client_id, touch) = (session.db, session.client.id, !session.modes.no_touch);
+        let db = session.db;
+        let client_id = session.client.id;
+        let touch = !session.modes.no_touch;
         CommandContext {
             db,
             client_id,
@@ -463,7 +465,8 @@ impl<'e, 's> Executor<'e, 's> {
         spec: &'static CommandSpec,
         planned: &PreparedCommand<'_>,
     ) -> Result<bool, CommandError> {
-        let (node, args) = (self.node, &planned.args);
+        let node = self.node;
+        let args = &planned.args;
         let Err(error) = node.memory.check_kept_keys_limit(self.settings, db, spec, args) else { return Ok(false) };
         self.lock_keys(spec, planned).map_err(|Busy| node.scripts.busy.shard_busy_error())?;
         let has_moved = |slot| self.conditions.is_clustered && !node.cluster.routing.is_mine(slot);
@@ -664,7 +667,8 @@ impl<'e, 's> Executor<'e, 's> {
         has_overflowed: &mut bool,
         out: &mut Vec<u8>,
     ) {
-        let (reply_from, index) = (out.len(), command.index);
+        let reply_from = out.len();
+        let index = command.index;
         *has_overflowed = *has_overflowed || self.node.memory.is_reply_full(reply_from);
         if self.node.needs_command_checks() {
             self.node.monitor_command(session, command.spec, args);
@@ -793,7 +797,8 @@ impl<'e, 's> Executor<'e, 's> {
         slot: u16,
         out: &mut Vec<u8>,
     ) -> Option<Outcome> {
-        let (id, age_ms) = (self.ks.command_context().write_id?, self.retry_age_ms()?);
+        let id = self.ks.command_context().write_id?;
+        let age_ms = self.retry_age_ms()?;
         match self.ks.retry_status(slot, id, age_ms) {
             RetryStatus::NotExecuted => None,
             RetryStatus::Done(reply) => {
@@ -822,7 +827,8 @@ impl<'e, 's> Executor<'e, 's> {
         {
             return self.ks.lock(ShardsToLock::One(usize::from(first.slot) % SHARDS));
         }
-        let (shards, db) = (&mut self.scratch.shards, self.ks.database());
+        let shards = &mut self.scratch.shards;
+        let db = self.ks.database();
         shards.clear();
         shards.extend(planned.hashed.all.iter().map(|key| usize::from(key.slot) % SHARDS));
         if !shards.is_empty() {
@@ -847,7 +853,8 @@ impl<'e, 's> Executor<'e, 's> {
         if self.conditions.caller == Caller::Replication {
             return;
         }
-        let (logs, settings) = (&self.node.command_logs, self.settings);
+        let logs = &self.node.command_logs;
+        let settings = self.settings;
         if args.encoded_len_bound() as u64 >= settings.request_log.effective_threshold() {
             logs.large_requests.add_if_over_threshold(
                 spec,

@@ -101,7 +101,8 @@ impl Executor<'_, '_> {
             return Ok(if self.conditions.holds_messages { ExecutionTarget::Held } else { ExecutionTarget::Here });
         }
 
-        let (db, args) = (self.ks.database(), &planned.args);
+        let db = self.ks.database();
+        let args = &planned.args;
         if let Some(place) = self.route_keyspace_command(db, spec, args)? {
             return Ok(place);
         }

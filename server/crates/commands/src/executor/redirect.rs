@@ -173,7 +173,8 @@ impl Executor<'_, '_> {
         session: &Session,
         commands: impl Iterator<Item = (Database, &'static CommandSpec, Args<'a>)>,
     ) -> Result<RedirectDecision, CommandError> {
-        let (mut only, mut writes) = (None, false);
+        let mut only = None;
+        let mut writes = false;
         for (db, spec, args) in commands {
             let Some(slot) = single_slot_of_keys(db, spec, &args, &HashedKeys::default())? else { continue };
             if runs_at_any_node(session, spec) {

@@ -24,7 +24,8 @@ pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     {
         return;
     }
-    let (node, mut charge) = (node.clone(), node.memory.charge(bytes));
+    let node = node.clone();
+    let mut charge = node.memory.charge(bytes);
     tokio::spawn(async move {
         // Yield, so that the task that takes over the buffer's content can account for it first.
         tokio::task::yield_now().await;

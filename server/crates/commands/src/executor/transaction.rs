@@ -60,7 +60,8 @@ impl Executor<'_, '_> {
             return Ok(ExecutionTarget::Here);
         }
         let watched = session.watched_slots(&self.node.store);
-        let (mut slots, mut has_own_part) = (watched, false);
+        let mut slots = watched;
+        let mut has_own_part = false;
         for queued in resolve_queued_commands(transaction, self.node.store.database(session.db)) {
             let own = slots_of(queued.db, queued.command.spec, &queued.args, |slot| slots.add(slot));
             has_own_part |= own == Slots::None && must_run_on_entry_node(queued.command.spec);

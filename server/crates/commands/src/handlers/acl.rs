@@ -171,8 +171,8 @@ fn getuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         reply.null();
         return Ok(());
     };
-    let (flags, hashes): (Vec<&str>, Vec<String>) =
-        (rules::flags(user).collect(), rules::password_hashes(user).collect());
+    let flags: Vec<&str> = rules::flags(user).collect();
+    let hashes: Vec<String> = rules::password_hashes(user).collect();
     let facts: Vec<SelectorFields> = SelectorFields::of_user(user).collect();
     let Some((root, selectors)) = facts.split_first() else { return Ok(()) };
     let write_facts = |ctx: &mut Ctx<'_, '_>, facts: &SelectorFields| {
@@ -335,7 +335,8 @@ fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
 #[cold]
 pub(crate) fn write_to_audit_log(node: &Node, session: &Session, index: u16, args: &Args<'_>) {
     if node.records.audit.is_on() {
-        let (client, command) = (session.client.addr.to_string(), LastCommand::of(index, args).name());
+        let client = session.client.addr.to_string();
+        let command = LastCommand::of(index, args).name();
         node.records.audit.add(&Event::Command { user: session.user_name(), client, command: &command });
     }
 }

@@ -8,7 +8,8 @@ pub(crate) fn resolve(start: i64, end: i64, len: usize) -> Option<RangeInclusive
         let back = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
         if index < 0 { len.saturating_sub(back) } else { back }
     };
-    let (start, end) = (from_start(start), from_start(end).min(len.checked_sub(1)?));
+    let start = from_start(start);
+    let end = from_start(end).min(len.checked_sub(1)?);
     (start <= end).then_some(start..=end)
 }
 

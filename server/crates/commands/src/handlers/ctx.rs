@@ -278,7 +278,8 @@ impl Ctx<'_, '_> {
         if self.ks.is_shielding() && self.spec.flags & (Flags::WRITE | Flags::SHIELDED) == Flags::WRITE {
             self.expire_stale_keys(args);
         }
-        let (reply_from, changes_before) = (self.reply.len(), self.ks.change_count());
+        let reply_from = self.reply.len();
+        let changes_before = self.ks.change_count();
         let result = handler(self, args);
         // `changed` reports the command as a write to the replicas and to the shield, so it is never set for a read or
         // a failed command. Expired keys that a read has found are deleted by a separate effect.
@@ -344,7 +345,8 @@ impl Ctx<'_, '_> {
         hashed: HashedKeys<'_>,
         reply: ReplyWriter<'_>,
     ) -> CommandResult {
-        let (spec, reply_from) = (command.spec, reply.len());
+        let spec = command.spec;
+        let reply_from = reply.len();
         self.ks.select_db(self.session.db);
         if self.node.hub.has_monitors() {
             self.node.monitor_script_command(self.session, spec, args);

@@ -43,8 +43,8 @@ fn fits_in_place(ks: &Keyspace<'_>, spec: &CommandSpec, args: &Args<'_>) -> Opti
         "hsetnx" | "hincrby" | "hincrbyfloat" => value(1)?.as_typed::<Hash>().ok()?.contains(args.get(2), ks.now_ms()),
         "sadd" => value(1)?.as_typed::<Set>().is_ok_and(|set| args.from(2).all(|member| set.contains(member))),
         "zadd" | "zincrby" => {
-            let (zset, first) =
-                (value(1)?.as_typed::<ZSet>().ok()?, (2..args.len()).find(|at| args.float(*at).is_ok())?);
+            let zset = value(1)?.as_typed::<ZSet>().ok()?;
+            let first = (2..args.len()).find(|at| args.float(*at).is_ok())?;
             pairs(first + 1).all(|at| zset.contains(args.get(at)))
         }
         "lset" => {

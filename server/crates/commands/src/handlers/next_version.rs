@@ -12,7 +12,8 @@ use super::ctx::Ctx;
 /// For upgrade tests, replicates INCR and INCRBY as `incr2` and `incrby2`, which only the simulated next release knows.
 pub(super) fn record_next_version_effect(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
     if ctx.settings.cluster.version > VERSIONS.1 && ["incr", "incrby"].contains(&ctx.spec.name) {
-        let (name, key) = (format!("{}2", ctx.spec.name), ctx.key(args, 1));
+        let name = format!("{}2", ctx.spec.name);
+        let key = ctx.key(args, 1);
         ctx.ks.record_effect(&key, &Vec::from_iter([name.as_bytes()].into_iter().chain(args.from(1))));
     }
 }

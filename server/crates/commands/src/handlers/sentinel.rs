@@ -49,7 +49,8 @@ pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut R
         return Err(CommandError::NoAuth);
     }
     let status = node.cluster.status(&settings);
-    let (name, servers) = (settings.cluster.sentinel_name.as_str(), usable_members_master_first(&status, &settings));
+    let name = settings.cluster.sentinel_name.as_str();
+    let servers = usable_members_master_first(&status, &settings);
     let main_port = settings.main_addrs().first().map_or(0, SocketAddr::port);
     let sentinel = EmulatedSentinel {
         name,
@@ -166,7 +167,8 @@ impl EmulatedSentinel<'_> {
     /// Writes the description of one server. Client libraries parse every field, so timers without a meaning here are
     /// included.
     fn describe_server(&self, (member, addr): &MemberWithAddr<'_>, role: &str, reply: &mut ReplyWriter<'_>) {
-        let (Self { name, quorum, epoch, down_after_ms, .. }, id) = (self, &member.id);
+        let Self { name, quorum, epoch, down_after_ms, .. } = self;
+        let id = &member.id;
         let others = self.servers.len() - 1;
         let (name, own) = match role {
             "master" => (
@@ -189,7 +191,8 @@ impl EmulatedSentinel<'_> {
     }
 
     fn info(&self, args: &Args<'_>, port: u16) -> String {
-        let (Self { name, id, .. }, len) = (self, self.servers.len());
+        let Self { name, id, .. } = self;
+        let len = self.servers.len();
         let line = |(_, addr): &MemberWithAddr<'_>| {
             format!("master0:name={name},status=ok,address={addr},slaves=0,sentinels={len}\r\n")
         };

@@ -26,7 +26,8 @@ impl<'k> Sources<'k> {
         keys: impl Iterator<Item = &'a [u8]>,
         kinds: &[Kind],
     ) -> Result<Self, WrongType> {
-        let (mut objects, mut known) = (Vec::new(), KeyedMap::default());
+        let mut objects = Vec::new();
+        let mut known = KeyedMap::default();
         let positions = keys.map(|key| {
             let Some(value) = ks.read(&ks.key(key)).map(|entry| entry.value()) else { return Ok(None) };
             if !kinds.contains(&value.kind()) {

@@ -206,7 +206,8 @@ mod tests {
 
         #[test]
         fn addition_commutes_and_self_subtraction_gives_zero(a in "-?[0-9]{1,18}\\.[0-9]{1,6}(e-?[0-9]{1,2})?", b in "-?[0-9]{1,9}\\.[0-9]{1,9}") {
-            let (x, y) = (LongDouble::parse(a.as_bytes()).expect("a number"), LongDouble::parse(b.as_bytes()).expect("a number"));
+            let x = LongDouble::parse(a.as_bytes()).expect("a number");
+            let y = LongDouble::parse(b.as_bytes()).expect("a number");
             prop_assert_eq!(x + y, y + x);
             let negated = match a.strip_prefix('-') { Some(rest) => rest.to_owned(), None => format!("-{a}") };
             prop_assert_eq!(sum(&a, &negated), "0");

@@ -109,8 +109,10 @@ fn strip_sign_and_hex_prefix(text: &[u8]) -> Option<(bool, &[u8])> {
 ///
 /// Digits after the first sixteen only set the lowest bit, which is all that rounding needs.
 fn parse_hex_mantissa_and_exponent(hex: &[u8]) -> Option<(u64, i64)> {
-    let (mut mantissa, mut exponent) = (0u64, 0i64);
-    let (mut seen_digit, mut seen_point) = (false, false);
+    let mut mantissa = 0u64;
+    let mut exponent = 0i64;
+    let mut seen_digit = false;
+    let mut seen_point = false;
     let mut rest = hex;
     while let [byte, tail @ ..] = rest {
         match char::from(*byte).to_digit(16) {

@@ -336,7 +336,8 @@ impl LoadTimeHistogram {
         for (bucket, count) in (0_u64..).zip(self.counts) {
             seen += count;
             if seen >= rank.max(1) {
-                let (group, sub) = (bucket >> SUB_BUCKET_BITS, bucket & (u64::from(SUB_BUCKETS) - 1));
+                let group = bucket >> SUB_BUCKET_BITS;
+                let sub = bucket & (u64::from(SUB_BUCKETS) - 1);
                 let end_ms = if group == 0 { sub } else { ((u64::from(SUB_BUCKETS) + sub + 1) << (group - 1)) - 1 };
                 return end_ms.min(self.longest_ms.into()) as u32;
             }
@@ -418,7 +419,8 @@ mod tests {
             let mut times = LoadTimeHistogram::default();
             times.record(ms, at(0));
             times.record(u32::MAX, at(0));
-            let (ms, shown) = (u64::from(ms), u64::from(times.percentile_ms(50)));
+            let ms = u64::from(ms);
+            let shown = u64::from(times.percentile_ms(50));
             assert!(shown >= ms && shown <= ms + ms / 4, "{ms} {shown}");
         }
         assert_eq!(LoadTimeHistogram::default().percentile_ms(99), 0);

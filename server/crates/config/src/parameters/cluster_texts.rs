@@ -52,7 +52,8 @@ pub(super) fn read_advertise(cluster: &mut ClusterSettings, text: &str) -> Resul
 }
 
 pub(super) fn show_advertise(cluster: &ClusterSettings) -> String {
-    let (port, bus_port) = (cluster.advertised_port, cluster.advertised_bus_port);
+    let port = cluster.advertised_port;
+    let bus_port = cluster.advertised_bus_port;
     Endpoint { host: cluster.advertise.clone(), port, bus_port }.to_string()
 }
 
@@ -95,7 +96,8 @@ pub(super) fn read_weight(text: &str) -> Result<u32, String> {
 }
 
 pub(super) fn show_weight(weight: u32) -> String {
-    let (whole, hundredths) = (weight / WEIGHT_ONE, weight % WEIGHT_ONE);
+    let whole = weight / WEIGHT_ONE;
+    let hundredths = weight % WEIGHT_ONE;
     match hundredths {
         0 => whole.to_string(),
         tenths if tenths % 10 == 0 => format!("{whole}.{}", tenths / 10),

@@ -118,7 +118,8 @@ pub(super) fn show_listen(listen: &[SocketAddr]) -> String {
 
 /// Parses `bind`. An address with the prefix `-` is optional: it is skipped if the machine does not have it.
 pub(crate) fn read_bind(text: &str, listen: &[SocketAddr]) -> Result<Vec<SocketAddr>, String> {
-    let (port, mut bound) = (listen.first().map_or(6379, SocketAddr::port), Vec::new());
+    let port = listen.first().map_or(6379, SocketAddr::port);
+    let mut bound = Vec::new();
     for word in text.split_ascii_whitespace() {
         let host = match word.trim_start_matches('-') {
             "*" => "0.0.0.0",

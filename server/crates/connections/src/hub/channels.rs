@@ -99,7 +99,8 @@ impl Channels {
         let Entry::Vacant(entry) = own.names[kind as usize].entry(name.into()) else { return };
         entry.insert(self.announcements.as_ref().and_then(|all| all.add(&mut own.share, kind, name)));
 
-        let (id, client) = (client.id, client.clone());
+        let id = client.id;
+        let client = client.clone();
         match kind {
             SubscriptionKind::Channel => {
                 let mut subscribers = self.plain.entry(name.into()).or_insert_with(|| {

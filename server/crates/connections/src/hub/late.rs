@@ -107,7 +107,8 @@ mod tests {
     fn take_payloads(late: &DeferredFrameQueue) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         late.drain_and_register_waker(&Context::from_waker(Waker::noop()), &mut bytes);
-        let (mut from, mut payloads) = (0, Vec::new());
+        let mut from = 0;
+        let mut payloads = Vec::new();
         while let Ok(Some((frame, len))) = frame::decode(&bytes[from..], FRAME_LEN_MAX) {
             payloads.push(frame.payload.to_vec());
             from += len;

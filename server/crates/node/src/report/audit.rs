@@ -230,7 +230,8 @@ impl Audit {
             if lost > 0 {
                 lines.push(to_json_line(&Event::LinesLost { count: lost }));
             }
-            let (path, text) = (self.path.lock().clone(), lines.concat());
+            let path = self.path.lock().clone();
+            let text = lines.concat();
             lines.clear();
             // Write on another thread, so that a slow disk does not keep this one from accepting connections.
             let written = tokio::task::spawn_blocking(move || write(&path, &text)).await;

@@ -96,7 +96,8 @@ impl Distribution {
     pub fn cumulative_counts_by_power_of_two_us(&self) -> Vec<(u64, u64)> {
         let total = self.count();
         let mut pairs: Vec<(u64, u64)> = Vec::new();
-        let (mut bucket, mut seen) = (0, 0);
+        let mut bucket = 0;
+        let mut seen = 0;
         for exponent in 0..64 {
             let us = 1_u64 << exponent;
             while bucket < BUCKETS && bucket_upper_bound_ns(bucket) <= us * 1000 + us * 1000 / SUB_BUCKETS {
@@ -125,7 +126,8 @@ fn bucket_of(ns: u64) -> usize {
 }
 
 fn bucket_upper_bound_ns(bucket: usize) -> u64 {
-    let (group, sub) = (bucket as u64 >> SUB_BUCKET_BITS, bucket as u64 & (SUB_BUCKETS - 1));
+    let group = bucket as u64 >> SUB_BUCKET_BITS;
+    let sub = bucket as u64 & (SUB_BUCKETS - 1);
     if group == 0 {
         return sub;
     }

@@ -56,7 +56,8 @@ impl io::Write for QueueWriter {
 pub(super) fn log_thread_body(write: impl Fn(&[u8]) -> io::Result<()>) -> impl FnOnce() {
     QUEUE.lock().lines.reserve_exact(QUEUE_BYTES_MAX);
     move || {
-        let (mut lines, mut queue) = (Vec::with_capacity(QUEUE_BYTES_MAX), QUEUE.lock());
+        let mut lines = Vec::with_capacity(QUEUE_BYTES_MAX);
+        let mut queue = QUEUE.lock();
         loop {
             QUEUE_CHANGED.wait_while(&mut queue, |queue| queue.busy_since.is_none());
             std::mem::swap(&mut lines, &mut queue.lines);

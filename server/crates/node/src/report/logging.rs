@@ -27,7 +27,8 @@ static LEVEL_RELOAD_HANDLE: OnceLock<reload::Handle<LevelFilter, Registry>> = On
 pub fn install(settings: &Settings) -> io::Result<impl FnOnce() + Send + use<>> {
     let path = Path::new(&settings.dir).join(&settings.process.log_file);
     let open = move || File::options().create(true).append(true).open(&path);
-    let (name, uses_stdout) = (&settings.process.log_file, settings.as_redis.is_some());
+    let name = &settings.process.log_file;
+    let uses_stdout = settings.as_redis.is_some();
     let has_file = !name.is_empty();
     if has_file {
         open().map_err(|error| io::Error::other(format!("cannot open the logfile {name}: {error}")))?;
@@ -75,7 +76,8 @@ pub fn warn_of_append_only(settings: &Settings) {
 /// Logs that the node accepts connections. Startup scripts wait for this line, and scripts written for Redis depend on
 /// its exact wording.
 pub fn log_ready(settings: &Settings) {
-    let (threads, pid) = (settings.threads, std::process::id());
+    let threads = settings.threads;
+    let pid = std::process::id();
     let ready = if settings.as_redis.is_some() { "Ready" } else { "ready" };
     if !settings.unix_socket.is_empty() {
         tracing::info!(threads, pid, "{ready} to accept connections on {}", settings.unix_socket);

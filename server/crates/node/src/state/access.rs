@@ -52,7 +52,8 @@ impl Node {
         context: Context,
         running: LastCommand,
     ) {
-        let (reason, object) = (Reason::from(denial), denial.denied_name(call));
+        let reason = Reason::from(denial);
+        let object = denial.denied_name(call);
         let audit = &self.records.audit;
         if audit.is_on() {
             audit.add(&audit::Event::Denied {
@@ -86,8 +87,8 @@ impl Node {
             session.log_in(user, &users);
             self.note_login(&session.client, user);
         } else if let Some(name) = names.first() {
-            let (client, user) =
-                (&session.client, name[..name.floor_char_boundary(LOGGED_USER_NAME_LEN_MAX)].to_owned());
+            let client = &session.client;
+            let user = name[..name.floor_char_boundary(LOGGED_USER_NAME_LEN_MAX)].to_owned();
             self.records.audit.add(&audit::Event::LoginFailed { user: &user, client: client.addr.to_string() });
             let event = Event { reason: Reason::Certificate, context: Context::TopLevel, object: String::new(), user };
             self.add_acl_log_entry(client, None, event);

@@ -79,7 +79,8 @@ impl Activity {
 
     /// If the node is idle, parks the thread for up to about a second or until there is activity, and returns `true`.
     pub fn park_if_idle(&self) -> bool {
-        let (mut parked, me) = (self.parked.lock(), thread::current());
+        let mut parked = self.parked.lock();
+        let me = thread::current();
         if !self.is_idle() {
             return false;
         }

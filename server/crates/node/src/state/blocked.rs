@@ -74,7 +74,8 @@ pub struct BlockedCommand {
 impl BlockedCommand {
     /// Whether this node owns the slots of all keys of the command, including BLMOVE's destination.
     pub fn are_keys_local(&self, node: &Node) -> bool {
-        let (db, mut is_local) = (node.store.database(self.command_context.db), true);
+        let db = node.store.database(self.command_context.db);
+        let mut is_local = true;
         for_each_slot(db, command::spec(self.command), &self.args.as_args(), |slot| {
             is_local &= node.cluster.routing.is_mine(slot)
         });

@@ -54,7 +54,8 @@ impl Node {
                  no longer finds its present keys: expect their loads, and move sessions and other data first",
             ));
         }
-        let (myself, is_leaving) = (usize::from(status.myself), self.cluster.control.is_leaving());
+        let myself = usize::from(status.myself);
+        let is_leaving = self.cluster.control.is_leaving();
         if let Some(me) = status.members.get_mut(myself) {
             me.keys = Some(keys);
             me.reads = Some(self.hits_and_misses());
@@ -87,7 +88,8 @@ impl Node {
 
     fn try_count_keys(&self) -> Option<KeyCounts> {
         let deadline = Instant::now() + COUNT_LOCK_TIMEOUT;
-        let (mut sizes, mut all) = ([DbSize::default(); DATABASES], 0);
+        let mut sizes = [DbSize::default(); DATABASES];
+        let mut all = 0;
         for shard in 0..SHARDS {
             let shard = self.store.lock_until(shard, deadline)?;
             for (at, db) in (0..shard.db_count()).filter_map(|at| Some((at, shard.db(at)?))) {

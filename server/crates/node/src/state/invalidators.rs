@@ -28,10 +28,12 @@ fn printable(bytes: &[u8]) -> String {
 impl Node {
     /// Reads the reports that this node owns, and raises their problems. The caller must not hold any shard.
     pub fn check_invalidators(&self) {
-        let (mut ks, mut lines) = (self.keyspace(), Vec::new());
+        let mut ks = self.keyspace();
+        let mut lines = Vec::new();
         for db in 0..DATABASES {
             ks.select_db(db);
-            let (key, now_ms) = (ks.key(REPORTS_KEY), ks.now_ms());
+            let key = ks.key(REPORTS_KEY);
+            let now_ms = ks.now_ms();
             if !self.cluster.routing.is_mine(key.slot) || !ks.try_hold_shard_for(key.shard(), Duration::from_millis(5))
             {
                 continue;
@@ -39,7 +41,8 @@ impl Node {
             let Some(Ok(reports)) = ks.peek(&key).map(|entry| entry.value().as_typed::<Hash>()) else { continue };
             for (field, report) in reports.iter(now_ms).take(REPORTS_MAX) {
                 let FieldDeadline::At(deadline_ms) = reports.deadline(field, now_ms) else { continue };
-                let (name, mut parts) = (printable(field), report.splitn(2, |byte| *byte == b'\n').map(printable));
+                let name = printable(field);
+                let mut parts = report.splitn(2, |byte| *byte == b'\n').map(printable);
                 let raise = |what, remedy| self.cluster.problems.raise(ONGOING_PROBLEM_TTL, what, remedy);
                 if deadline_ms < now_ms + REPORT_TTL_MS - SILENCE_MS_MAX {
                     raise(

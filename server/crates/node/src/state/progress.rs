@@ -87,7 +87,8 @@ impl WorkerProgress {
 
     /// Measures how much the process was held up. One thread must call it every [`HEARTBEAT_INTERVAL_MS`].
     pub fn record_pace(&self, now_ms: u64) {
-        let (before_ms, delay_ms) = (self.paced_ms.swap(now_ms, Relaxed), self.delay_ms.load(Relaxed));
+        let before_ms = self.paced_ms.swap(now_ms, Relaxed);
+        let delay_ms = self.delay_ms.load(Relaxed);
         let delay_ms = match now_ms.saturating_sub(before_ms + USUAL_GAP_MS_MAX) {
             late_ms @ 1.. if before_ms > 0 => (delay_ms + late_ms.min(DELAY_PER_GAP_MS_MAX)).min(DELAY_MS_MAX),
             _ => delay_ms.saturating_sub(RECOVERY_PER_BEAT_MS),

@@ -140,7 +140,8 @@ impl Survey {
 
 /// Whether a user may GET a key in a database, or with `None` in all of them.
 pub fn may_read(user: &User, db: Option<usize>, key: &[u8]) -> bool {
-    let (args, get) = (OwnedArgs::from_parts([b"GET", key]), command::lookup(b"get").unwrap_or_default());
+    let args = OwnedArgs::from_parts([b"GET", key]);
+    let get = command::lookup(b"get").unwrap_or_default();
     db.map_or(0..DATABASES, |db| db..db + 1).all(|db| user.check(&Call::new(get, &args.as_args(), db)).is_ok())
 }
 
@@ -195,7 +196,8 @@ impl Node {
 
     /// Returns this node's statistics for `rondache advise`. Starts a new measuring period if the current one is over.
     pub fn collect_advice_stats(&self) -> NodeObservation {
-        let (now, settings) = (self.current_counters(), self.settings.load());
+        let now = self.current_counters();
+        let settings = self.settings.load();
         let mut periods = self.survey.periods.lock();
         let periods = periods.get_or_insert([now; 3]);
         if periods[0].0.elapsed() > (periods[0].0 - periods[2].0).clamp(STATS_PERIOD_MIN, STATS_PERIOD_MAX) {
@@ -257,7 +259,8 @@ impl Node {
     }
 
     fn own_survey_details(&self) -> MemberDetails {
-        let (settings, now_ms) = (self.settings.load(), clock::unix_ms());
+        let settings = self.settings.load();
+        let now_ms = clock::unix_ms();
         let counts = |rule: &Rule| {
             let report = rule.report(now_ms);
             RuleCounts {
@@ -338,8 +341,10 @@ impl Node {
 
     /// The flags of one more node like this one, and in words what flags cannot say.
     fn next_node(&self) -> (Vec<String>, String) {
-        let (settings, status) = (self.settings.load(), self.cluster_status());
-        let (seed, mut hint) = (rondache_peers::own_addrs(&settings).client, String::new());
+        let settings = self.settings.load();
+        let status = self.cluster_status();
+        let seed = rondache_peers::own_addrs(&settings).client;
+        let mut hint = String::new();
         let listen = if seed.ip().is_loopback() {
             let port_max = status.members.iter().map(|member| member.addrs.client.port()).fold(seed.port(), u16::max);
             SocketAddr::new(seed.ip(), port_max.saturating_add(1)).to_string()
@@ -423,7 +428,8 @@ impl Node {
             Route::Peer(peer) => self.cluster.routing.peer(peer).ok_or(NO_REPLY_ERROR)?.identity,
             Route::Parked | Route::Down => return Err("The key's slot has no owner at the moment."),
         };
-        let (id, (sender, answer)) = (fastrand::u64(..), oneshot::channel());
+        let id = fastrand::u64(..);
+        let (sender, answer) = oneshot::channel();
         {
             let mut lookups = self.survey.lookups.lock();
             lookups.retain(|_, waiting| !waiting.is_closed());

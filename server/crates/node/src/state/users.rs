@@ -95,7 +95,8 @@ impl Node {
         if !audit.is_on() {
             return;
         }
-        let (by, client) = (session.user_name(), session.client.addr.to_string());
+        let by = session.user_name();
+        let client = session.client.addr.to_string();
         match user {
             None => audit.add(&Event::UserDeleted { user: by, client, deleted: name }),
             Some(user) => {

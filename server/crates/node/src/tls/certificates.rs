@@ -142,8 +142,8 @@ fn names_as_issuer(certificate: &[u8], issuer: &[u8]) -> bool {
 }
 
 fn crypto_provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
-    let (newer, older) =
-        (ciphers::select_tls13_suites(&settings.ciphers_1_3), ciphers::select_tls12_suites(&settings.ciphers_1_2));
+    let newer = ciphers::select_tls13_suites(&settings.ciphers_1_3);
+    let older = ciphers::select_tls12_suites(&settings.ciphers_1_2);
     if newer.is_empty() || older.is_empty() {
         return Err(TlsError::NoCipher(if newer.is_empty() { "tls-ciphersuites" } else { "tls-ciphers" }));
     }
@@ -195,7 +195,8 @@ pub(super) fn earliest_expiry_s(settings: &TlsSettings) -> Option<u64> {
 
 /// If rustls refuses the node's certificate whatever it trusts: the cause and the remedy.
 pub(super) fn own_certificate_warning(settings: &TlsSettings, advertised: &str) -> Option<String> {
-    let (file, certificate) = (&settings.cert_file, load_certificates(&settings.cert_file).ok()?.swap_remove(0));
+    let file = &settings.cert_file;
+    let certificate = load_certificates(&settings.cert_file).ok()?.swap_remove(0);
     let verdict = EndEntityCert::try_from(&certificate).and_then(|it| {
         it.verify_for_usage(&[], &[], &[], UnixTime::now(), KeyUsage::server_auth(), None, None).map(drop)
     });
@@ -249,7 +250,8 @@ fn not_after_s(certificate: &[u8]) -> Option<u64> {
 fn common_name(subject: &[u8]) -> Option<String> {
     der_contents(subject).flat_map(der_contents).find_map(|attribute| {
         let mut parts = der_contents(attribute);
-        let (kind, value) = (parts.next()?, parts.next()?);
+        let kind = parts.next()?;
+        let value = parts.next()?;
         String::from_utf8(value.to_vec()).ok().filter(|_| kind == COMMON_NAME.as_bytes())
     })
 }

@@ -38,7 +38,8 @@ pub(super) fn select_tls13_suites(list: &str) -> Vec<SupportedCipherSuite> {
 /// `+` it moves them to the end. `A+B` stands for the suites that belong to both groups.
 fn evaluate_cipher_list(known: &[Suite], list: &str) -> Vec<SupportedCipherSuite> {
     let list = if list.is_empty() { "DEFAULT" } else { list };
-    let (mut allowed, mut chosen) = (known.to_vec(), Vec::new());
+    let mut allowed = known.to_vec();
+    let mut chosen = Vec::new();
     for word in list.split([':', ',', ' ']) {
         let fits = |(_, names): &Suite| {
             let is_named = |part| names.split(' ').chain(GROUPS_OF_ALL_SUITES.split(' ')).any(|name| name == part);

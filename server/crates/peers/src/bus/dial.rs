@@ -212,7 +212,8 @@ pub(crate) async fn send_one_way(
 /// # Errors
 /// The node cannot be reached there. The text has the cause and the remedy.
 pub(crate) async fn check_advertised_addr(info: &MemberInfo, credentials: &Credentials) -> Result<(), String> {
-    let (name, addr) = (&info.name, info.addrs.bus);
+    let name = &info.name;
+    let addr = info.addrs.bus;
     let dialled = timeout(ADDRESS_CHECK_TIMEOUT, dial(addr, credentials, Purpose::Ask, Some(info.identity))).await;
     let reason = match dialled.unwrap_or(Err(DialError::Timeout)) {
         Ok(_) => return Ok(()),

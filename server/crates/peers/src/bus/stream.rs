@@ -351,7 +351,8 @@ mod tests {
                 rest = later;
             }
         });
-        let (mut got, mut sizes) = (Vec::new(), [1, 100, 4096, 65_536, 300_000].into_iter().cycle());
+        let mut got = Vec::new();
+        let mut sizes = [1, 100, 4096, 65_536, 300_000].into_iter().cycle();
         while got.len() < all.len() {
             let mut buf = vec![0; sizes.next().unwrap()];
             let len = reader.read(&mut buf).await.unwrap();

@@ -145,7 +145,9 @@ mod tests {
 
     /// The node that serves reads of slot 0, which node 2 owns and nodes 3 and 4 replicate.
     fn chosen_read_replica(me: u128, zones: &[(u128, &str)], from: ReadFrom) -> Option<u128> {
-        let (routing, routes, view) = (Routing::default(), ReadRoutes::default(), view(zones));
+        let routing = Routing::default();
+        let routes = ReadRoutes::default();
+        let view = view(zones);
         for id in 1..=4 {
             routing.put_peer(Peer { identity: node(id), addrs: addrs(), hostname: None, is_dead: false });
         }

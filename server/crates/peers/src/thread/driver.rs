@@ -229,7 +229,8 @@ impl Driver {
         if now >= self.next_seed_poll_at && self.search.has_addresses() && self.seed_polls.is_empty() {
             self.next_seed_poll_at =
                 now + (self.started.elapsed() / 8).clamp(SEED_POLL_INTERVAL_MIN, SEED_POLL_INTERVAL_MAX);
-            let (me, view) = (self.membership.me().clone(), self.membership.view());
+            let me = self.membership.me().clone();
+            let view = self.membership.view();
             let addresses = self.ends.addresses.borrow().clone();
             self.seed_polls.spawn(self.search.clone().poll_seeds(self.credentials.clone(), me, view, addresses));
         }
@@ -238,7 +239,8 @@ impl Driver {
     }
 
     fn count_traffic(&mut self) {
-        let (view, stats) = (self.membership.view(), &self.ends.stats);
+        let view = self.membership.view();
+        let stats = &self.ends.stats;
         let zone = &self.membership.me().zone;
         self.credentials.traffic.drain_sent_bytes(|peer, bytes| {
             let is_away = || view.get(peer).is_some_and(|member| member.info.zone != *zone);
@@ -266,7 +268,8 @@ impl Driver {
         self.at_seeds = others.iter().map(|other| other.facts.id).collect();
         let Some(own) = self.describe_cluster(false) else { return };
         for addr in left_behind {
-            let (credentials, question) = (self.credentials.clone(), Question::Yield(Box::new(own.clone())));
+            let credentials = self.credentials.clone();
+            let question = Question::Yield(Box::new(own.clone()));
             self.probes.spawn(async move { _ = send_one_way(addr, &credentials, &question).await });
         }
         let is_mutual = |other: &ClusterDescription| other.at_seeds.contains(&own.facts.id);
@@ -306,7 +309,9 @@ impl Driver {
     }
 
     fn describe_cluster(&mut self, with_members: bool) -> Option<ClusterDescription> {
-        let (facts, view, me) = (self.credentials.facts()?, self.membership.view(), self.membership.me());
+        let facts = self.credentials.facts()?;
+        let view = self.membership.view();
+        let me = self.membership.me();
         let others = view.live().map(|member| &member.info).filter(|info| with_members && info.identity != me.identity);
         Some(ClusterDescription {
             facts,
@@ -321,7 +326,8 @@ impl Driver {
 
     fn on_connect_outcome(&mut self, doubted: Identity, path: ConnectOutcome) {
         if self.reach.on_connect_outcome(doubted, path) {
-            let (me, view) = (self.credentials.identity(), self.membership.view());
+            let me = self.credentials.identity();
+            let view = self.membership.view();
             let others = view.live().map(|member| member.info.identity).filter(|to| ![me, doubted].contains(to));
             self.ends.links.send_all(others, &Control::Doubt(doubted));
         }
@@ -397,7 +403,8 @@ impl Driver {
         if new_count > 0
             && let Some(keys) = self.datagram_keys_message()
         {
-            let (me, view) = (self.credentials.identity(), self.ends.view.borrow().clone());
+            let me = self.credentials.identity();
+            let view = self.ends.view.borrow().clone();
             let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
             // Members beyond this limit get the keys with the next exchange of member lists.
             self.ends.links.send_all(others.take(EAGER_LINKS_MAX), &keys);
@@ -414,8 +421,10 @@ impl Driver {
         let view = self.membership.view();
         let lost = members.iter().filter(|it| it.dead_for_ms.is_none() && !view.is_alive(&it.info.identity));
         for MemberRecord { info, .. } in lost.take(ONE_OFF_CONNECTIONS_MAX) {
-            let (addr, to, credentials, frame) =
-                (info.addrs.bus, info.identity, self.credentials.clone(), frame.clone());
+            let addr = info.addrs.bus;
+            let to = info.identity;
+            let credentials = self.credentials.clone();
+            let frame = frame.clone();
             self.probes.spawn(async move {
                 if let Ok((mut stream, _)) = dial(addr, &credentials, Purpose::Control, Some(to)).await {
                     let _ = stream.send(&frame).await;
@@ -582,7 +591,8 @@ impl Driver {
     fn probe(&mut self, of: Identity) {
         let view = self.ends.view.borrow().clone();
         let Some(addr) = view.get(&of).map(|member| member.info.addrs.bus) else { return };
-        let (credentials, absent) = (self.credentials.clone(), self.ends.absent_sender.clone());
+        let credentials = self.credentials.clone();
+        let absent = self.ends.absent_sender.clone();
         self.probes.spawn(async move {
             if dial(addr, &credentials, Purpose::Ask, Some(of)).await.is_err_and(|error| error.proves_peer_is_gone()) {
                 let _ = absent.send(of).await;

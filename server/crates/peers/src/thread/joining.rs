@@ -159,8 +159,10 @@ impl ClusterSearch {
     pub(super) async fn join_or_start_cluster(self, credentials: Arc<Credentials>, me: MemberInfo) -> JoinResult {
         let own = self.saved.as_ref().map(|saved| saved.facts.id);
         let mut founding = BootstrapDecider::new(own.is_some(), self.nodes_expected);
-        let (mut pause, began) = (SEED_RETRY_BACKOFF_MIN, Instant::now());
-        let (mut mentioned, mut was_refused) = (None::<Instant>, false);
+        let mut pause = SEED_RETRY_BACKOFF_MIN;
+        let began = Instant::now();
+        let mut mentioned = None::<Instant>;
+        let mut was_refused = false;
         loop {
             let seeds = tokio::select! {
                 seeds = resolve(&self.seeds) => seeds,
@@ -243,7 +245,8 @@ impl ClusterSearch {
         mut addresses: AddressSurvey,
     ) -> SeedPoll {
         let own = credentials.facts().map(|facts| facts.id);
-        let (seeds, known) = (resolve(&self.seeds).await, view.bus_addrs_except(&[]));
+        let seeds = resolve(&self.seeds).await;
+        let known = view.bus_addrs_except(&[]);
         let usable_seeds = seeds.addrs.iter().copied().filter(|addr| addr.is_ipv4() == me.addrs.bus.is_ipv4());
         addresses.seeds = seeds.troubles.is_empty().then(|| usable_seeds.collect());
         addresses.is_one_name = self.seeds.len() == 1;
@@ -304,7 +307,8 @@ impl ClusterSearch {
         );
         let mut asked = JoinSet::new();
         for addr in seeds.iter().copied().filter(|addr| !known.contains(addr)).chain(former) {
-            let (credentials, is_seed) = (credentials.clone(), seeds.contains(&addr));
+            let credentials = credentials.clone();
+            let is_seed = seeds.contains(&addr);
             asked.spawn(async move {
                 (addr, is_seed, ask(addr, &credentials, None, &Question::Introduce { is_seed }).await)
             });
@@ -386,7 +390,9 @@ impl SearchRound {
         let mut asked = JoinSet::new();
         for (addr, cluster) in self.members.iter().filter(|(_, cluster)| cluster.facts.id == id) {
             let Some(member) = cluster.members.first().cloned() else { continue };
-            let (addr, credentials, question) = (*addr, credentials.clone(), Question::Join(id, Box::new(me.clone())));
+            let addr = *addr;
+            let credentials = credentials.clone();
+            let question = Question::Join(id, Box::new(me.clone()));
             asked.spawn(async move { (addr, ask_to_join(addr, &member, &credentials, &question).await) });
         }
         let mut joined: Option<JoinResult> = None;

@@ -111,7 +111,9 @@ impl Reachability {
             return;
         };
         member.held = Some(Vec::new());
-        let (to, addr, credentials) = (member.identity, member.addr, self.credentials.clone());
+        let to = member.identity;
+        let addr = member.addr;
+        let credentials = self.credentials.clone();
         let others = self.view.bus_addrs_except(&[to, me]);
         self.checks
             .spawn(async move { (id, dial_direct_or_relayed(addr, &credentials, Purpose::Ask, to, others).await.0) });

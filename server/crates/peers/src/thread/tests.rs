@@ -104,7 +104,8 @@ fn start_node(id: u128, secret: &str, seeds: &[Seed]) -> Node {
 }
 
 fn start_node_with(options: Options, shutdown: &CancellationToken, bus: SocketAddr) -> Node {
-    let (me, stats) = (options.me.clone(), options.stats.clone());
+    let me = options.me.clone();
+    let stats = options.stats.clone();
     Node { started: start(options).expect("a thread"), shutdown: shutdown.clone(), me, bus, stats }
 }
 
@@ -169,7 +170,8 @@ async fn separately_restarted_parts_of_a_cluster_merge() {
         });
         start_node_with(options, &shutdown, bus)
     };
-    let (first, second) = (again(1), again(2));
+    let first = again(1);
+    let second = again(2);
     assert_eq!((first.wait_until_joined().await, second.wait_until_joined().await), (facts, facts));
     let third = start_node(3, "s", &[first.seed(), second.seed()]);
     let nodes = [first, second, third];
@@ -210,12 +212,14 @@ async fn changed_info_and_departure_reach_other_members() {
 #[tokio::test]
 async fn node_can_join_during_a_flood_of_invalid_datagrams() {
     let first = start_node(1, "s", &[]);
-    let (bus, ended) = (first.bus, CancellationToken::new());
+    let bus = first.bus;
+    let ended = CancellationToken::new();
     // Flood with datagrams under a wrong key. They cost the receiver most, because only decryption exposes them.
     let garbage = Sealer::new(&DatagramKey::new([0; 32]), info(2, 1).identity).seal(&[0; 1300]).expect("a number");
     let floods: Vec<_> = (0..4)
         .map(|_| {
-            let (ended, garbage) = (ended.clone(), garbage.clone());
+            let ended = ended.clone();
+            let garbage = garbage.clone();
             std::thread::spawn(move || {
                 let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
                 while !ended.is_cancelled() {
@@ -256,7 +260,8 @@ async fn forged_and_foreign_datagrams_are_dropped_and_counted() {
 #[tokio::test]
 async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seeds() {
     let first = start_node(1, "s", &[]);
-    let (facts, shutdown) = (first.wait_until_joined().await, CancellationToken::new());
+    let facts = first.wait_until_joined().await;
+    let shutdown = CancellationToken::new();
     // The proxy does not listen yet, so the second node cannot reach the first.
     let proxy = tokio::net::TcpSocket::new_v4().unwrap();
     proxy.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
@@ -272,7 +277,8 @@ async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seed
     });
     let second = start_node_with(options, &shutdown, bus);
     second.wait_until_joined().await;
-    let (proxy, target) = (proxy.listen(8).unwrap(), first.bus);
+    let proxy = proxy.listen(8).unwrap();
+    let target = first.bus;
     tokio::spawn(async move {
         while let Ok((mut near, _)) = proxy.accept().await {
             let mut far = tokio::net::TcpStream::connect(target).await.unwrap();

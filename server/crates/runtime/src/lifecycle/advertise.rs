@@ -67,7 +67,8 @@ fn own_addrs(is_v6: bool) -> Vec<IpAddr> {
 fn resolve_seeds(seeds: &[Seed], timeout: Duration) -> impl Iterator<Item = SocketAddr> {
     let began = Instant::now();
     let lookups = Vec::from_iter(seeds.iter().filter(|seed| seed.srv_name().is_none()).map(|seed| {
-        let ((sender, lookup), target) = (mpsc::sync_channel(1), (seed.host.clone(), seed.bus_port));
+        let (sender, lookup) = mpsc::sync_channel(1);
+        let target = (seed.host.clone(), seed.bus_port);
         let look_up = move || drop(sender.send(target.to_socket_addrs()));
         match seed.host.parse::<IpAddr>() {
             Ok(_) => look_up(),

@@ -16,7 +16,8 @@ const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 pub fn default_memory_limits_from_container(settings: &mut Settings) {
     let Some(limit) = os::container_memory_limit_bytes().filter(|_| settings.as_redis.is_none()) else { return };
     let is_set = |name| settings.cluster.configured.contains(&name);
-    let (has_maxmemory, has_clients) = (is_set("maxmemory"), is_set("maxmemory-clients"));
+    let has_maxmemory = is_set("maxmemory");
+    let has_clients = is_set("maxmemory-clients");
     if !has_maxmemory {
         settings.maxmemory_bytes =
             (limit.saturating_sub(PROCESS_OVERHEAD_BYTES + BUDGET_BYTES_MIN) / 4 * 3).max(limit / 4);
@@ -35,7 +36,8 @@ pub fn default_memory_limits_from_container(settings: &mut Settings) {
 /// Raises the limit of open files as far as the system allows, and lowers `maxclients` to what fits.
 pub(super) fn fit_maxclients_to_file_limit(settings: &mut Settings) {
     limits::raise_open_files_limit();
-    let (files, allowed) = (limits::open_files_max(), limits::open_files_max_for_clients());
+    let files = limits::open_files_max();
+    let allowed = limits::open_files_max_for_clients();
     if settings.clients_max > allowed {
         tracing::warn!(
             open_files = files,

@@ -138,7 +138,10 @@ impl CallContext {
         self.parser.set_limits(limits);
         self.parser.restart();
         worker.runner.tools.scratch.clear();
-        let (session, parser, reply, mut from) = (&mut self.session, &mut self.parser, &mut self.reply, 0);
+        let session = &mut self.session;
+        let parser = &mut self.parser;
+        let reply = &mut self.reply;
+        let mut from = 0;
         let (end, was_remote) = if node.cluster.routing.is_clustered() {
             let mut remote = worker.links.take_spare_batch();
             let input = Input { parser, buf: request, from: &mut from };
@@ -191,7 +194,8 @@ mod tests {
     #[test]
     fn incomplete_request_is_refused() {
         let local = LocalNode::new(&Node::new(Settings::default()));
-        let (whole, mut reply) = (encode_request(&["SET", "k", "v"]), Vec::new());
+        let whole = encode_request(&["SET", "k", "v"]);
+        let mut reply = Vec::new();
         assert!(!local.execute(b"SET", &whole[..whole.len() - 3], &mut reply));
         assert!(reply.is_empty());
         assert_eq!(run(&local, &["STRLEN", "k"]).as_deref(), Some(":0\\r\\n"));

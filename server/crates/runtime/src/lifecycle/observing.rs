@@ -32,7 +32,9 @@ const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// Starts the admin thread. It ends when the node shuts down.
 pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<thread::JoinHandle<()>> {
-    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
+    let node = node.clone();
+    let memory = node.memory.clone();
+    let runtime = memory.build_metered_runtime()?;
     let mut observer = ConsoleStatsCollector {
         size: None,
         counters: Counters::of(&node),
@@ -84,7 +86,8 @@ struct Counters {
 
 impl Counters {
     fn of(node: &Node) -> Self {
-        let (reads, now_ms) = (node.hits_and_misses(), clock::unix_ms());
+        let reads = node.hits_and_misses();
+        let now_ms = clock::unix_ms();
         let saved = node.settings.load().shield.iter().map(|rule| rule.report(now_ms).saved).sum();
         let evictions = node.stats.sum(|worker| worker.evicted.get());
         let counts = [node.stats.sum(|worker| worker.executed.get()), reads.hits, reads.misses, saved, evictions];
@@ -113,7 +116,9 @@ impl Counters {
 
 impl ConsoleStatsCollector {
     fn tick(&mut self, node: &Node) {
-        let (settings, shape, now_ms) = (node.settings.load(), node.cluster_shape(), clock::unix_ms());
+        let settings = node.settings.load();
+        let shape = node.cluster_shape();
+        let now_ms = clock::unix_ms();
         let limit_bytes = settings.maxmemory_bytes;
         let size = Some((limit_bytes, settings.maxmemory_policy, shape));
         if std::mem::replace(&mut self.size, size) != size {

@@ -35,7 +35,8 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
     for parameter in live {
         let value = if parameter.is_secret { "(redacted)".to_owned() } else { parameter.get(&after) };
         tracing::info!(parameter = parameter.name, value, "a setting was changed");
-        let (client, setting) = ("reload".to_owned(), parameter.name);
+        let client = "reload".to_owned();
+        let setting = parameter.name;
         node.records.audit.add(&Event::SettingChanged { user: "", client, setting, value: truncate_for_audit(&value) });
     }
     for parameter in fixed {

@@ -25,7 +25,8 @@ impl Sockets {
     /// Listens on all addresses in the settings, also for other nodes. Where the system has chosen a port, the settings
     /// contain it afterwards.
     pub(super) fn bind(settings: &mut Settings) -> Result<(Self, cluster_thread::Sockets), StartError> {
-        let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+        let plain = settings.plain_ports();
+        let tls = settings.tls_ports();
         if plain.main.is_empty() && tls.main.is_empty() && settings.unix_socket.is_empty() {
             return Err(StartError::NoClientPort);
         }
@@ -44,7 +45,8 @@ impl Sockets {
         };
         let plain = bind_clients(plain, false)?;
         let tls = bind_clients(tls, true)?;
-        let (purpose, uses_tls) = (PortKind::Sentinel, !tls.main.is_empty());
+        let purpose = PortKind::Sentinel;
+        let uses_tls = !tls.main.is_empty();
         let (sentinel, _) = bind(&settings.sentinel_addrs(), backlog, |addr, source| {
             client_port_bind_error(addr, purpose, uses_tls, source)
         })?;

@@ -228,7 +228,8 @@ impl RunningNode {
         threads.push(start_control_thread(&node, catalog).map_err(give_up)?);
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
         log_addresses(&settings, is_loading);
-        let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+        let plain = settings.plain_ports();
+        let tls = settings.tls_ports();
         Ok(Self { node, plain, tls, workers, threads, ports_held_until_saved, _dir_lock: dir_lock })
     }
 
@@ -413,9 +414,12 @@ fn start_listener(
     ports: Vec<listener::Port>,
     workers: Workers,
 ) -> io::Result<thread::JoinHandle<()>> {
-    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
+    let node = node.clone();
+    let memory = node.memory.clone();
+    let runtime = memory.build_metered_runtime()?;
     for port in ports {
-        let (node, workers) = (node.clone(), workers.clone());
+        let node = node.clone();
+        let workers = workers.clone();
         runtime.spawn(async move {
             if let Err(error) = listener::run_accept_loop(port, node.clone(), workers).await {
                 tracing::error!(%error, "cannot accept connections any more");
@@ -429,7 +433,9 @@ fn start_listener(
 
 /// Starts the control thread. It has its own runtime, so that load on the workers never delays it.
 fn start_control_thread(node: &Arc<Node>, catalog: Option<CatalogFile>) -> io::Result<thread::JoinHandle<()>> {
-    let (node, memory, runtime) = (node.clone(), node.memory.clone(), node.memory.build_metered_runtime()?);
+    let node = node.clone();
+    let memory = node.memory.clone();
+    let runtime = memory.build_metered_runtime()?;
     memory.spawn_metered_thread("control", move || {
         runtime.block_on(run_control_tasks(node, catalog));
         // End the runtime without waiting for its blocking tasks, which may hang on a disk.
@@ -499,7 +505,8 @@ async fn watch_secret_file(node: Arc<Node>) {
 
 /// Logs the listening addresses. The last line says that the node is ready, unless it loads a snapshot first.
 fn log_addresses(settings: &Settings, is_loading: bool) {
-    let (plain, tls) = (settings.plain_ports(), settings.tls_ports());
+    let plain = settings.plain_ports();
+    let tls = settings.tls_ports();
     for (ports, with) in [(&plain, ""), (&tls, " with TLS")] {
         for addr in &ports.redirect {
             tracing::info!("cluster clients{with} are redirected on {addr}");
@@ -509,7 +516,8 @@ fn log_addresses(settings: &Settings, is_loading: bool) {
         }
     }
     for addr in settings.sentinel_addrs() {
-        let (name, with) = (&settings.cluster.sentinel_name, if tls.main.is_empty() { "" } else { " with TLS" });
+        let name = &settings.cluster.sentinel_name;
+        let with = if tls.main.is_empty() { "" } else { " with TLS" };
         tracing::info!("clients of Sentinel{with} find the master '{name}' on {addr}");
     }
     let scheme = if settings.tls.is_for_admin { "https" } else { "http" };

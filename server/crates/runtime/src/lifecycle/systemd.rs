@@ -15,11 +15,13 @@ const TIMEOUT_EXTENSION_US: u32 = 60_000_000;
 /// Reports the node's state to systemd until the process ends. Returns at once if the process does not run under
 /// systemd.
 pub async fn report(node: Arc<Node>) {
-    let (mut was_ready, mut ticks) = (false, node.activity.ticks(NOTIFY_INTERVAL));
+    let mut was_ready = false;
+    let mut ticks = node.activity.ticks(NOTIFY_INTERVAL);
     while env::var_os("NOTIFY_SOCKET").is_some() {
         ticks.tick().await;
         let _visit = node.memory.meter_current_thread();
-        let (status, is_ready) = (node.cluster.status(&node.settings.load()), node.is_ready());
+        let status = node.cluster.status(&node.settings.load());
+        let is_ready = node.is_ready();
         let is_leaving = node.cluster.control.is_leaving();
         let text = systemctl_status_line(&node, &status);
         let is_moving = status.rebalancing.slots_moving > 0;

@@ -153,8 +153,10 @@ fn mark_input_as_late(client: &Client) {
 fn serve_during_busy_script(node: &Node, client: &Arc<Client>, transport: &Transport) {
     let mut buf = [0; PEEKED_LEN];
     let Ok(len) = transport.peek(&mut buf) else { return };
-    let (mut parser, mut ranges) = (RequestParser::new(RequestLimits::default()), Vec::new());
-    let (mut served, mut out) = (0, Vec::new());
+    let mut parser = RequestParser::new(RequestLimits::default());
+    let mut ranges = Vec::new();
+    let mut served = 0;
+    let mut out = Vec::new();
     loop {
         let words;
         let (args, end) = match parser.next(&buf[..len], served, &mut ranges) {

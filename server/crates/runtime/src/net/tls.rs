@@ -354,7 +354,9 @@ impl State {
         buffer: &mut [u8],
     ) -> io::Result<()> {
         let Some(mut traffic) = self.writer() else { return Err(io::ErrorKind::BrokenPipe.into()) };
-        let (mut skipped, mut plain, mut len) = (from, 0, 0);
+        let mut skipped = from;
+        let mut plain = 0;
+        let mut len = 0;
         for slice in slices {
             let begin = skipped.min(slice.len());
             skipped -= begin;

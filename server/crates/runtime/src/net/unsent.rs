@@ -87,7 +87,8 @@ impl Unsent {
 
     fn slices(&self) -> SmallVec<[IoSlice<'_>; SLICES_MAX]> {
         let mut slices = SmallVec::new();
-        let (mut from, mut skip) = (self.sent, self.string_sent);
+        let mut from = self.sent;
+        let mut skip = self.string_sent;
         for (at, string) in &self.strings {
             if from < *at {
                 slices.push(IoSlice::new(&self.bytes[from..*at]));

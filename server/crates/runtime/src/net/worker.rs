@@ -82,7 +82,8 @@ impl Queue {
         let waiting_since_ms = AtomicU64::new(0);
         let last_heartbeat_ms = Arc::new(AtomicU64::new(clock::boot_ms()));
         let queue = Arc::new(Self { sender, receiver: Mutex::new(receiver), waiting_since_ms, last_heartbeat_ms });
-        let (runtime, of_thread) = (node.memory.build_metered_runtime()?, (node.clone(), queue.clone()));
+        let runtime = node.memory.build_metered_runtime()?;
+        let of_thread = (node.clone(), queue.clone());
         let thread = node
             .memory
             .spawn_metered_thread(format!("worker-{index}"), move || run(index, runtime, of_thread.0, of_thread.1))?;

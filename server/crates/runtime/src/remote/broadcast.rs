@@ -84,7 +84,8 @@ struct PeerQueue {
 
 impl PeerQueue {
     fn open(node: Arc<Node>, peer: PeerIndex) -> Self {
-        let ((queue, mut queued), task) = (mpsc::unbounded_channel(), CancellationToken::new());
+        let (queue, mut queued) = mpsc::unbounded_channel();
+        let task = CancellationToken::new();
         tokio::spawn(task.clone().run_until_cancelled_owned(async move {
             while let Some(first) = queued.recv().await {
                 let Err(error) = connect_and_send_queue(&node, peer, first, &mut queued).await else { continue };
@@ -146,8 +147,10 @@ async fn send_queue(
 /// Sends published messages to all live peers. While clients use tracking, also asks the peers to report changes of
 /// their keys. Runs as long as its worker.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (broadcasts, tracking) = (&node.hub.broadcasts, &node.hub.tracking);
-    let (mut was_tracking, mut outlets) = (false, BTreeMap::<u16, PeerQueue>::new());
+    let broadcasts = &node.hub.broadcasts;
+    let tracking = &node.hub.tracking;
+    let mut was_tracking = false;
+    let mut outlets = BTreeMap::<u16, PeerQueue>::new();
     let mut ticks = node.activity.ticks(PEER_CHECK_INTERVAL);
     loop {
         tokio::select! {
@@ -156,7 +159,9 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = ticks.tick() => {}
         }
         broadcasts.set_has_peers(node.cluster.routing.is_clustered());
-        let (messages, tracks, peers) = (broadcasts.take(), tracking.client_count() > 0, node.cluster.routing.peers());
+        let messages = broadcasts.take();
+        let tracks = tracking.client_count() > 0;
+        let peers = node.cluster.routing.peers();
         let is_live = |index: &u16| peers.get(usize::from(*index)).is_some_and(|peer| !peer.is_dead);
         let live = || (0..peers.len() as u16).filter(is_live).map(PeerIndex);
         outlets.retain(|index, _| is_live(index));

@@ -128,7 +128,8 @@ impl<'e> EntryNode<'e> {
             // the new one after a slot has moved there.
             worker.links.release_client_state(self.session.client.id);
         }
-        let (client, name) = (&self.session.client, self.session.client.facts().name.clone());
+        let client = &self.session.client;
+        let name = self.session.client.facts().name.clone();
         // Send the client's address and name for the owner's slow log. To decide whether a request may enter that log,
         // this node can only use its own settings. The owner may log more, so always send them if the client has a
         // name.
@@ -136,7 +137,8 @@ impl<'e> EntryNode<'e> {
         if self.session.read_wait.is_over {
             remote.end_read_wait();
         }
-        let (now, patience) = (now(), Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms));
+        let now = now();
+        let patience = Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms);
         let deadline = if let Kind::Wait(wait) = remote.kind { wait.deadline(now, patience) } else { now + patience };
         remote.schedule = RetrySchedule::new(now, Some(deadline));
         (end, Some(worker.links.insert(remote)))
@@ -242,7 +244,8 @@ impl<'e> EntryNode<'e> {
     /// Once all replies have arrived, adds the next requests of a command that needs several round trips, such as WAIT.
     /// Returns whether there are any.
     fn begin_next_round(&mut self, key: RemoteBatchKey, now: Instant, patience: Duration) -> bool {
-        let (links, routing) = (&mut self.worker.links, &self.node.cluster.routing);
+        let links = &mut self.worker.links;
+        let routing = &self.node.cluster.routing;
         let Some(remote) = links.batch_mut(key) else { return false };
         match remote.kind {
             Kind::Plain(_) | Kind::Blocking(_) | Kind::Watch { .. } | Kind::Everywhere => return false,
@@ -328,7 +331,9 @@ impl<'e> EntryNode<'e> {
     fn run_local_batch(&mut self, remote: &mut RemoteBatch, indexes: &[usize], full_at: usize, now: Instant) -> bool {
         let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return false };
         let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return false };
-        let (node, own, worker) = (self.node, &mut *self.session, &mut *self.worker);
+        let node = self.node;
+        let own = &mut *self.session;
+        let worker = &mut *self.worker;
         let request_options = remote.options_of_attempt(first, now);
         let group = RequestGroup {
             request_options,
@@ -336,7 +341,8 @@ impl<'e> EntryNode<'e> {
             first: WriteId { origin: worker.links.origin(), number: first.number },
             requests: remote.requests.get(first.request.start..last.request.end).unwrap_or_default(),
         };
-        let (preface, mut from) = (remote.preface(Target::Here).map(Arc::new), remote.replies.len());
+        let preface = remote.preface(Target::Here).map(Arc::new);
+        let mut from = remote.replies.len();
         let out = (&mut remote.replies, full_at);
         let end = if request_options.is_unit && first.target == Target::Here {
             // These commands of a transaction concern the connection itself. The watch has been checked before.
@@ -788,7 +794,8 @@ fn push_for_all_nodes(
     new_request: NewRequest,
     remote: &mut RemoteBatch,
 ) {
-    let (owners, peers) = (slot_owning_peers(routing), routing.peers());
+    let owners = slot_owning_peers(routing);
+    let peers = routing.peers();
     let live = (0..).map(PeerIndex).zip(&*peers).filter(|(_, peer)| !peer.is_dead).map(|(at, _)| at);
     // Include nodes without slots: they may have clients, and need all scripts before they get a slot. Ignore their
     // replies to scripting commands: such a node may not have received the cluster's scripts (the catalog) yet.

@@ -89,7 +89,8 @@ impl Owner {
 
     /// Sends the transaction over the link. Returns its status and reply.
     fn exec(&mut self, request_options: RequestOptions) -> (Status, String) {
-        let (mut payload, mut out) = (Vec::new(), Vec::new());
+        let mut payload = Vec::new();
+        let mut out = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, Self::ID.origin);
         let request_options = RequestOptions { is_unit: true, client: 7, ..request_options };
         encoder.push_request(&mut payload, request_options, Self::ID.number, &encode_requests(&INCR_TRANSACTION));
@@ -198,7 +199,8 @@ impl TestEntryNode {
 
     /// Runs a batch. Returns the key of its remote batch, if requests are still waiting.
     fn run_batch(&mut self, lines: &[&str]) -> Option<RemoteBatchKey> {
-        let (mut parser, mut out) = (RequestParser::new(RequestLimits::default()), Vec::new());
+        let mut parser = RequestParser::new(RequestLimits::default());
+        let mut out = Vec::new();
         let mut entry = EntryNode::new(&self.node, &mut self.session, &mut self.worker);
         entry.execute_and_collect_remote(&mut parser, &encode_requests(lines), &mut 0, &mut out, || self.now).1
     }

@@ -406,7 +406,9 @@ impl LinkServer {
         if request_options.is_unit && out.len() >= full_at {
             return Ok(false);
         }
-        let (client, mut own, mut held) = (request_options.client, None, None);
+        let client = request_options.client;
+        let mut own = None;
+        let mut held = None;
         let session = if client == 0 {
             self.session.adopt_request_options(request_options);
             self.session.login.user = None;
@@ -517,7 +519,8 @@ mod tests {
     fn send_forwarded_request(node: &Arc<Node>, request_options: RequestOptions, request: &[u8]) -> (Status, usize) {
         let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let mut serving = LinkServer::new(node, node.clients.create_unregistered(addr, addr, 0));
-        let (mut payload, mut out) = (Vec::new(), Vec::new());
+        let mut payload = Vec::new();
+        let mut out = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, 2);
         encoder.push_request(&mut payload, request_options, 3, request);
         encoder.finish(&mut payload);

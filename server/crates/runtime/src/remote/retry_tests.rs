@@ -62,7 +62,8 @@ impl Owner {
     fn send(&mut self, line: &str, number: u64, tried_ms_ago: Option<u32>) -> (Status, String) {
         let mut request = Vec::new();
         write_request(line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(), &mut request);
-        let (mut payload, mut out) = (Vec::new(), Vec::new());
+        let mut payload = Vec::new();
+        let mut out = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, WRITE_ID_ORIGIN);
         let request_options = RequestOptions {
             is_retry: tried_ms_ago.is_some(),

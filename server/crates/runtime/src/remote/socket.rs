@@ -125,11 +125,13 @@ impl Socket {
     /// A write wakes the peer, which costs more than a request. So if several batches wait, this first returns `Ok`:
     /// the worker must read its ready sockets once more, and their requests join the write.
     fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
-        let (node, peer) = (&self.node, self.peer);
+        let node = &self.node;
+        let peer = self.peer;
         let mut reads = 0;
         let mut now = None;
         loop {
-            let (links, scratch) = (&mut worker.links, &mut worker.read_buf);
+            let links = &mut worker.links;
+            let scratch = &mut worker.read_buf;
             let read = self.inbox.poll_read(cx, &mut self.stream, scratch, |frame| {
                 handle_owner_frame(node, links, peer, frame, *now.get_or_insert_with(Instant::now))
             });

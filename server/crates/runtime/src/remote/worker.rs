@@ -77,7 +77,8 @@ impl Worker {
             session.watch = Some(held.take().unwrap_or_else(Watch::broken));
         }
         let mut served = ForwardedGroupState::new(std::mem::take(&mut self.ends), group, full_at);
-        let (parser, mut from) = (&mut RequestParser::new(RequestLimits::for_accepted_requests()), 0);
+        let parser = &mut RequestParser::new(RequestLimits::for_accepted_requests());
+        let mut from = 0;
         let input = Input { parser, buf: group.requests, from: &mut from };
         let end = self.runner.run(node, session, input, out, BatchMode::Serve(&mut served));
         self.ends = served.ends;

@@ -326,7 +326,8 @@ impl FrameApplier<'_, '_, '_> {
     }
 
     fn begin_slot_copy(&mut self, fill: &SlotCopyStart<'_>) {
-        let (slot, routing) = (fill.slot, &self.replication.node.cluster.routing);
+        let slot = fill.slot;
+        let routing = &self.replication.node.cluster.routing;
         let is_sender_owner = self.is_sender_owner(slot);
         let begun = self.with_slot_control(slot, |control| {
             control.on_fill_begin(fill, is_sender_owner).map(|()| routing.clear_is_replica(slot))
@@ -491,7 +492,8 @@ impl FrameApplier<'_, '_, '_> {
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
         ks.begin_command(CommandContext { db: usize::from(entry.db), ..REPLICA_COMMAND_CONTEXT });
         let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
-        let (shard, db) = (key.shard(), usize::from(entry.db));
+        let shard = key.shard();
+        let db = usize::from(entry.db);
         let len = |ks: &mut Keyspace<'_>| ks.shard_mut(shard).db(db).map_or(0, |db| db.table.len());
         let before = len(ks);
         ks.put_restored(&key, value, ttl);
@@ -527,7 +529,8 @@ mod tests {
 
     #[test]
     fn size_of_a_table_is_known_early_from_keys_in_hash_order() {
-        let (mut rng, mut arriving) = (fastrand::Rng::with_seed(1), KeyCountEstimator::default());
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut arriving = KeyCountEstimator::default();
         let mut hashes = Vec::from_iter((0..20_000).map(|_| rng.u64(..)));
         hashes.sort_unstable();
         let totals = hashes

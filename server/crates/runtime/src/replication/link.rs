@@ -101,7 +101,8 @@ pub(crate) async fn send(
         })?;
     }
     let sending = async {
-        let (mut out, mut write_len) = (Vec::new(), 0);
+        let mut out = Vec::new();
+        let mut write_len = 0;
         let mut charge = replication.node.memory.charge(0);
         let mut frames: Vec<Arc<Frame>> = Vec::new();
         let mut sent_at = Instant::now();
@@ -179,7 +180,8 @@ pub(crate) async fn receive(
     let mut applier = Applier::new(replication, from, stream, session);
     let mut charge = replication.node.memory.charge(0);
     let mut records = FrameReader::new();
-    let (mut payload, mut out) = (Vec::new(), Vec::new());
+    let mut payload = Vec::new();
+    let mut out = Vec::new();
     let mut requests = EvictionRequester::new(&replication.node);
     let mut deadline = Instant::now() + IO_TIMEOUT;
     let mut turn = TimeSlice { left: TIME_SLICE_MIN };
@@ -245,7 +247,8 @@ impl TimeSlice {
     /// two streams would lengthen each other's slices without end.
     async fn yield_if_over(&mut self) {
         if self.left.is_zero() {
-            let (yielded, applied_before) = (Instant::now(), APPLY_TIME.get());
+            let yielded = Instant::now();
+            let applied_before = APPLY_TIME.get();
             tokio::task::yield_now().await;
             let of_other_streams = APPLY_TIME.get().saturating_sub(applied_before);
             self.left = yielded.elapsed().saturating_sub(of_other_streams).max(TIME_SLICE_MIN);
@@ -293,7 +296,8 @@ impl FrameReader {
         kind: u8,
         mut visit: impl FnMut(&[u8]) -> Result<(), ReplicateError>,
     ) -> Result<Option<u8>, LinkError> {
-        let (mut from, mut flags) = (0, None);
+        let mut from = 0;
+        let mut flags = None;
         for _ in 0..count {
             let Some((frame, len)) = frame::decode(&self.buf[from..], PAYLOAD_LEN_MAX)? else { break };
             if frame.kind != kind {
@@ -325,7 +329,8 @@ pub(crate) async fn send_with_reconnect<
     let shutdown = replication.node.shutdown.clone();
     let sending = async {
         while !outgoing.is_closed() {
-            let (to, stream) = (outgoing.to, outgoing.stream);
+            let to = outgoing.to;
+            let stream = outgoing.stream;
             match dial(outgoing.clone()).await {
                 Ok(connection) => match send(&replication, &outgoing, connection).await {
                     Ok(()) => return,
@@ -349,7 +354,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn busy_streams_do_not_lengthen_each_others_turns() {
         const CLIENT_WORK_TIME: Duration = Duration::from_millis(5);
-        let (mut waiting, mut running) = (TimeSlice { left: Duration::ZERO }, TimeSlice { left: TIME_SLICE_MIN });
+        let mut waiting = TimeSlice { left: Duration::ZERO };
+        let mut running = TimeSlice { left: TIME_SLICE_MIN };
         for _ in 0..10 {
             let other_tasks = async {
                 let time = running.left;

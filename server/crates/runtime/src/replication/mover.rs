@@ -260,7 +260,8 @@ impl Mover {
     /// Takes the next slot copy from the queue. Prefers a slot that writes are waiting for (`write-acks`). Copies to
     /// peers that are out of memory stay queued.
     fn pop_slot_copy(&self) -> Option<(u16, Identity)> {
-        let (awaited, full) = (&self.replication.node.cluster.awaited, self.peers_out_of_memory());
+        let awaited = &self.replication.node.cluster.awaited;
+        let full = self.peers_out_of_memory();
         let mut fills = self.replication.fills.lock();
         let first = fills.iter().position(|(_, to)| !full.contains(to))?;
         if awaited.is_empty() {
@@ -391,7 +392,8 @@ mod tests {
     #[test]
     fn no_more_is_sent_than_the_rate_allows() {
         let mut pace = TokenBucket::new(0);
-        let (mut now_ms, mut sent) = (1, 0_usize);
+        let mut now_ms = 1;
+        let mut sent = 0_usize;
         while now_ms < 10_000 {
             match pace.wait_ms(1_000_000, now_ms) {
                 0 => {

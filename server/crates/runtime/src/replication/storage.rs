@@ -113,7 +113,8 @@ impl NodeStorage {
     /// route is updated under the same lock, so that it always matches the slot's role in the store.
     fn execute_or_defer(&mut self, slot: u16, orders: Vec<Order>) {
         let replication = self.replication.clone();
-        let (cluster, now_ms) = (&replication.node.cluster, (self.now_ms)());
+        let cluster = &replication.node.cluster;
+        let now_ms = (self.now_ms)();
         let route_of = |order: &Order| match order {
             Order::Follow { epoch, owner, .. } => self.route_to(*owner, *epoch),
             _ => Route::Parked,
@@ -128,7 +129,8 @@ impl NodeStorage {
             }
         };
         let prepared = Vec::from_iter(orders.iter().map(|order| (order, route_of(order), streams_of(order))));
-        let (mut doubtful_keys, mut must_invalidate_clients) = (0, false);
+        let mut doubtful_keys = 0;
+        let mut must_invalidate_clients = false;
         let parked = self.try_with_slot_control(slot, |control| {
             for (order, route, streams) in prepared {
                 match order {
@@ -231,7 +233,8 @@ impl NodeStorage {
     /// Sets the clock and the limits of the change lists. Call it with every tick. `is_stable`: the cluster is healthy,
     /// so old changes may be dropped.
     pub(crate) fn maintain_change_lists(&mut self, is_stable: bool) {
-        let (node, now_ms) = (&self.replication.node, clock::boot_ms());
+        let node = &self.replication.node;
+        let now_ms = clock::boot_ms();
         let pause_ms = if node.activity.is_idle() { IDLE_ROUND_MS } else { 0 };
         let unix_ms = (self.now_ms)();
 

@@ -62,7 +62,10 @@ mod tests {
     fn replica_is_kept_busy_with_a_short_queue_at_any_distance() {
         // The replica applies one chunk in a millisecond.
         for round_trip_ms in [1, 30, 150] {
-            let (mut window, mut sent, mut applied, mut queue_max) = (CongestionWindow::default(), 0, vec![0], 0);
+            let mut window = CongestionWindow::default();
+            let mut sent = 0;
+            let mut applied = vec![0];
+            let mut queue_max = 0;
             for now_ms in 0..10_000_usize {
                 while !window.update_and_check_full(applied[now_ms.saturating_sub(round_trip_ms)], now_ms as u64) {
                     sent += 1;

@@ -233,14 +233,16 @@ impl CompressionFamilies {
             pieces.iter().enumerate().filter(|(at, _)| at % HOLD_OUT_EVERY != 0).map(|(_, piece)| *piece);
         let new = may_train.then(|| Encoder::new(&train(for_training)?, totals)).flatten();
 
-        let (trial, context) = (|| pieces.iter().step_by(HOLD_OUT_EVERY), self.context.get_or_insert_default());
+        let trial = || pieces.iter().step_by(HOLD_OUT_EVERY);
+        let context = self.context.get_or_insert_default();
         let plain_len: usize = trial().map(|piece| piece.len()).sum();
         let mut len_with = |encoder: &Option<Encoder>| match encoder {
             Some(encoder) => trial().map(|piece| encoder.encode(context, piece, &mut Vec::new())).sum(),
             None => plain_len,
         };
         let family = self.families.entry(chosen).or_default();
-        let (old_len, new_len) = (len_with(&family.encoder), len_with(&new));
+        let old_len = len_with(&family.encoder);
+        let new_len = len_with(&new);
         // Adopt the new dictionary if it clearly beats the old one, and enough test strings compress well with it. An
         // eighth of the test bytes is enough, so that a family with mixed contents gets a dictionary, too.
         let is_better = new_len * 100 <= old_len * IMPROVED_SIZE_PERCENT_MAX

@@ -39,7 +39,8 @@ fn is_compressed(ks: &mut Keyspace<'_>, name: &str) -> bool {
 
 /// A record of about 500 bytes. Those of one `kind` have the same field names, which look random.
 fn record(kind: u64, number: usize) -> Vec<u8> {
-    let (mut names, mut values) = (fastrand::Rng::with_seed(kind), fastrand::Rng::with_seed(number as u64));
+    let mut names = fastrand::Rng::with_seed(kind);
+    let mut values = fastrand::Rng::with_seed(number as u64);
     let field = |_| format!("\"{}\":{},", String::from_iter((0..24).map(|_| names.alphanumeric())), values.u16(..));
     String::from_iter((0..15).map(field)).into_bytes()
 }
@@ -171,7 +172,8 @@ fn few_long_strings_get_a_dictionary_before_they_fill_the_node() {
 #[test]
 fn string_that_is_changed_in_place_stays_plain_until_it_is_replaced() {
     let store = Store::new(1);
-    let (mut compactor, mut ks) = (Compactor::new(&store, &NoDefragHints), keyspace(&store));
+    let mut compactor = Compactor::new(&store, &NoDefragHints);
+    let mut ks = keyspace(&store);
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 0..2);
     with_key(&mut ks, "user:1", |ks, key| ks.resize_string(key, 600).unwrap());
@@ -208,7 +210,8 @@ fn write_between_copy_and_replacement_is_kept() {
 #[test]
 fn string_that_is_read_often_becomes_plain_if_there_is_room() {
     let store = Store::new(1);
-    let (mut compactor, mut ks) = (Compactor::new(&store, &NoDefragHints), keyspace(&store));
+    let mut compactor = Compactor::new(&store, &NoDefragHints);
+    let mut ks = keyspace(&store);
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 0..2);
     for (room_bytes, stays_compressed) in [(100, true), (1000, false)] {
@@ -275,8 +278,8 @@ fn countless_prefixes_share_one_dictionary() {
 #[ignore = ".ci/ignored long"]
 fn dictionaries_follow_the_values_and_stay_few() {
     let store = Store::new(1);
-    let (mut compactor, task) =
-        (Compactor::new(&store, &NoDefragHints), CompactionTask { limit_bytes: 32 << 20, ..TASK });
+    let mut compactor = Compactor::new(&store, &NoDefragHints);
+    let task = CompactionTask { limit_bytes: 32 << 20, ..TASK };
     let pair = |number: usize| (user_key_and_value(number).0, record(number as u64 / 4000, number));
     for kind in 0..8 {
         let before = store.savings().stored_bytes;
@@ -296,7 +299,8 @@ fn strings_that_are_deleted_during_a_snapshot_wait_for_it_compressed() {
     let store = Store::new(1);
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut Compactor::new(&store, &NoDefragHints), TASK, 0..2);
-    let (mut ks, mut records) = (keyspace(&store), RecordBuffer::default());
+    let mut ks = keyspace(&store);
+    let mut records = RecordBuffer::default();
     let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
     (0..3000).for_each(|number| assert!(with_key(&mut ks, &user_key_and_value(number).0, |ks, key| ks.remove(key))));
     snapshot.take_saved_old_values(&mut records);
@@ -331,8 +335,10 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
             self.0.set(self.0.get() + 1);
         }
     }
-    let (store, pages) = (Store::new(1), AllSparse::default());
-    let (mut compactor, mut ks) = (Compactor::new(&store, &pages), keyspace(&store));
+    let store = Store::new(1);
+    let pages = AllSparse::default();
+    let mut compactor = Compactor::new(&store, &pages);
+    let mut ks = keyspace(&store);
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 0..2);
     let sized =
@@ -370,13 +376,14 @@ fn session_key_and_hash(number: usize) -> (String, Hash) {
 #[test]
 fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     let store = Store::new(1);
-    let (mut compactor, mut ks) = (Compactor::new(&store, &NoDefragHints), keyspace(&store));
+    let mut compactor = Compactor::new(&store, &NoDefragHints);
+    let mut ks = keyspace(&store);
     for (name, hash) in (0..2000).map(session_key_and_hash) {
         with_key(&mut ks, &name, |ks, key| ks.put_object(key, Object::Hash(hash), Ttl::At(9)));
     }
     let save = |ks: &mut Keyspace<'_>, deleted: Range<usize>| {
-        let (mut snapshot, mut records) =
-            (ks.begin_snapshot(Format::Redis, usize::MAX, |_| true), RecordBuffer::default());
+        let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
+        let mut records = RecordBuffer::default();
         deleted.for_each(|number| assert!(with_key(ks, &session_key_and_hash(number).0, |ks, key| ks.remove(key))));
         while snapshot.step(&mut records).unwrap() {}
         records.bytes_len()
@@ -391,7 +398,8 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
         ["session:0", "session:1"]
             .map(|name| with_key(ks, name, |ks, key| ks.peek(key).unwrap().uncompressed_memory_usage()))
     };
-    let (saved_bytes, plain_usage) = (save(&mut ks, 0..0), usage(&mut ks));
+    let saved_bytes = save(&mut ks, 0..0);
+    let plain_usage = usage(&mut ks);
     run_compaction_rounds(&mut compactor, TASK, 0..3);
     assert_eq!(usage(&mut ks), plain_usage);
     assert!(store.savings().values == 2000 && compression_ratio(&store) > 3.0, "{:?}", store.savings());

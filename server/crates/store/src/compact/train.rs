@@ -35,7 +35,8 @@ pub(super) fn train<'a>(pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Optio
     // SAFETY: the output has the given length, `lens` has `count` items, and their sum is the length of `sample`. The
     // library keeps none of the pointers.
     let len = unsafe {
-        let (out, capacity) = (dictionary.as_mut_ptr().cast(), dictionary.len());
+        let out = dictionary.as_mut_ptr().cast();
+        let capacity = dictionary.len();
         let len =
             ZDICT_trainFromBuffer_fastCover(out, capacity, sample.as_ptr().cast(), lens.as_ptr(), count, parameters);
         (ZDICT_isError(len) == 0).then_some(len)?

@@ -143,7 +143,9 @@ impl Keyspace<'_> {
     /// Returns the number of evictable keys in each shard, from a recent count if there is one. Releases all shards.
     pub fn eviction_census(&mut self, candidates: Candidates<'_>) -> Arc<Census> {
         self.release();
-        let (store, now_ms, of) = (self.store(), self.now_ms(), (candidates.scope, candidates.replica));
+        let store = self.store();
+        let now_ms = self.now_ms();
+        let of = (candidates.scope, candidates.replica);
         for recent in store.evictor.censuses.lock().iter_mut() {
             if recent.of == of && recent.is_valid(now_ms) {
                 recent.uses_left -= 1;

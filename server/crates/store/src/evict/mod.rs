@@ -202,7 +202,8 @@ impl Evictor {
 
     /// Picks two random domains, and returns the one with the longer small queue.
     fn fuller_of_two_random_domains(&self, random: u64) -> usize {
-        let (a, b) = (random as usize % LOCK_DOMAINS, (random >> 32) as usize % LOCK_DOMAINS);
+        let a = random as usize % LOCK_DOMAINS;
+        let b = (random >> 32) as usize % LOCK_DOMAINS;
         std::cmp::max_by_key(a, b, |&domain| self.domains[domain].ring_len.load(Relaxed))
     }
 }

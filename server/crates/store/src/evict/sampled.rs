@@ -35,7 +35,8 @@ impl Keyspace<'_> {
         samples: usize,
         rng: &mut fastrand::Rng,
     ) -> bool {
-        let (census, now_ms) = (self.eviction_census(candidates), self.now_ms());
+        let census = self.eviction_census(candidates);
+        let now_ms = self.now_ms();
         for _ in 0..RANDOM_SHARD_ATTEMPTS_MAX {
             let Some(shard) = census.weighted_random_shard(rng) else { break };
             self.hold_shard(shard);
@@ -61,7 +62,8 @@ fn sample<'s>(
     let databases = (0..shard.db_count()).filter_map(|db| Some((db, shard.db(db)?)));
     let total = databases.clone().map(|database| filter.estimated_candidates(database)).sum::<usize>().max(1);
     databases.flat_map(move |(db, content)| {
-        let (candidates, count) = (filter.estimated_candidates((db, content)), content.table.bucket_count());
+        let candidates = filter.estimated_candidates((db, content));
+        let count = content.table.bucket_count();
         let first = rng.usize(..count);
         let buckets = (first..count).chain(0..first).take((BUCKETS_PER_LOCK_MAX * candidates).div_ceil(total));
         let places =

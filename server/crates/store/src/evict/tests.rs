@@ -32,7 +32,8 @@ fn large_shard_loses_the_same_share_of_its_keys_as_the_others() {
     for (evict, is_on) in POLICIES.into_iter().flat_map(|policy| [(policy, false), (policy, true)]) {
         let store = Store::new(1);
         store.set_evicting(is_on, Scope::All);
-        let (mut ks, mut rng) = (keyspace(&store), fastrand::Rng::with_seed(1));
+        let mut ks = keyspace(&store);
+        let mut rng = fastrand::Rng::with_seed(1);
         for number in 0..50_000 {
             let prefix = if number % 5 == 0 { "spread" } else { "{large}" };
             put(&mut ks, &format!("{prefix}:{number}"), Ttl::Clear);
@@ -47,7 +48,8 @@ fn large_shard_loses_the_same_share_of_its_keys_as_the_others() {
 fn only_candidate_of_a_large_shard_is_found_although_the_census_lacks_it() {
     let candidates = Candidates { scope: Scope::Volatile, ..Candidates::ALL };
     let store = Store::new(1);
-    let (mut ks, mut rng) = (keyspace(&store), fastrand::Rng::with_seed(1));
+    let mut ks = keyspace(&store);
+    let mut rng = fastrand::Rng::with_seed(1);
     (0..50_000).for_each(|number| put(&mut ks, &format!("{{large}}:{number}"), Ttl::Clear));
     for evict in POLICIES {
         assert!(!evict(&mut ks, candidates, &mut rng));
@@ -60,7 +62,8 @@ fn only_candidate_of_a_large_shard_is_found_although_the_census_lacks_it() {
 #[test]
 fn key_that_is_read_during_each_turn_of_the_hand_stays() {
     let store = Store::new(1);
-    let (mut ks, mut rng) = (keyspace(&store), fastrand::Rng::with_seed(1));
+    let mut ks = keyspace(&store);
+    let mut rng = fastrand::Rng::with_seed(1);
     (0..50_000).for_each(|number| put(&mut ks, &number.to_string(), Ttl::Clear));
     store.set_evicting(true, Scope::All);
     let mut ks = keyspace(&store);

@@ -219,7 +219,8 @@ impl<'s> Keyspace<'s> {
         }
         let place = self.locate_for_write(key)?;
         let entry = self.unlink_and_shrink(key, place);
-        let (deadline_ms, marks) = (entry.as_ref().deadline_ms(), entry.as_ref().marks());
+        let deadline_ms = entry.as_ref().deadline_ms();
+        let marks = entry.as_ref().marks();
         Some((entry.into_value(), deadline_ms, marks))
     }
 

@@ -51,7 +51,9 @@ impl<'s> Keyspace<'s> {
             return;
         }
         let kind = if self.command_context.client_id == 0 { ChangeKind::Lapse } else { kind };
-        let (store, at_ms, db) = (self.store, self.change_time_ms(), self.command_context.db as u8);
+        let store = self.store;
+        let at_ms = self.change_time_ms();
+        let db = self.command_context.db as u8;
         // The entry needs the sequence number of this change. An owner advances the slot's number only after the
         // command, so add 1 there. A replica has already advanced the number.
         let is_uncounted = self.command_context.role == ExpiryRole::Owner;
@@ -208,7 +210,8 @@ impl<'s> Keyspace<'s> {
     pub fn remember_noop_write_reply(&mut self, slot: u16, reply: &[u8]) {
         let shard = usize::from(slot) % SHARDS;
         let Some(id) = self.command_context.write_id.filter(|_| self.holds(shard)) else { return };
-        let (forwarded, now_ms) = (RemoteWrite { id, reply, retention: self.options.retention }, self.now_ms());
+        let forwarded = RemoteWrite { id, reply, retention: self.options.retention };
+        let now_ms = self.now_ms();
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         self.shard_mut(shard).append_noop_write(slot, forwarded, now_ms, &mut wakes);
         self.effects.wakes = wakes;

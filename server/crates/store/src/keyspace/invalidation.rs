@@ -51,7 +51,8 @@ impl Keyspace<'_> {
     /// Deletes the next few keys with the prefix in the selected database, and returns whether all are done. The caller
     /// must hold no shard, except the one shard of a whole database, which stays locked.
     pub fn invalidate_prefix_step(&mut self, walk: &mut PrefixInvalidation) -> bool {
-        let (shards, mut work) = (self.shards_of(self.command_context.db), 0);
+        let shards = self.shards_of(self.command_context.db);
+        let mut work = 0;
         if walk.shard == 0 && walk.position.is_none() {
             self.store.invalidated.add(self.command_context.db, &walk.prefix, self.now_ms());
             walk.shard = shards.start;
@@ -72,10 +73,11 @@ impl Keyspace<'_> {
     /// Deletes the matching keys in the next part of the locked shard, and advances `walk`. Returns the work done, in
     /// the unit of `ENTRIES_PER_STEP`.
     fn invalidate_in_shard(&mut self, walk: &mut PrefixInvalidation, work_max: usize) -> usize {
-        let (db, shard) = (self.command_context.db, walk.shard);
+        let db = self.command_context.db;
+        let shard = walk.shard;
         let owned = walk.slots.retain_owned_in_shard(shard, self.shard(shard));
-        let (mut found, mut work) =
-            (Vec::<Box<[u8]>>::new(), if owned.is_empty() { 1 } else { DELETION_COST_IN_ENTRIES });
+        let mut found = Vec::<Box<[u8]>>::new();
+        let mut work = if owned.is_empty() { 1 } else { DELETION_COST_IN_ENTRIES };
         let content = self.shard(shard).db(db).filter(|content| content.table.len() > 0 && !owned.is_empty());
         walk.position = content.and_then(|content| {
             let mut position = walk.position.unwrap_or(0);
@@ -113,7 +115,9 @@ impl Keyspace<'_> {
         if !self.records_effects() || self.database().whole_slot().is_some() {
             return;
         }
-        let (limits, at_ms, db) = (self.store.changes(), self.change_time_ms(), self.command_context.db as u8);
+        let limits = self.store.changes();
+        let at_ms = self.change_time_ms();
+        let db = self.command_context.db as u8;
         self.flush_effects(None);
         for slot in slots.indexes().map(|index| (index * SHARDS + shard) as u16) {
             let seq = self.shard(shard).position(slot).seq + 1;

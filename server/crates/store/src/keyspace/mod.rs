@@ -104,7 +104,8 @@ pub struct CommandContext {
 impl CommandContext {
     /// The context for work that no client requested, in database 0. `now_ms` is a Unix time.
     pub const fn background_at(now_ms: u64) -> Self {
-        let (role, reader) = (ExpiryRole::Owner, ReadingClient::NON_WAITING);
+        let role = ExpiryRole::Owner;
+        let reader = ReadingClient::NON_WAITING;
         Self { db: 0, now_ms, client_id: 0, touch: false, role, write_id: None, reader }
     }
 }
@@ -126,7 +127,8 @@ pub struct Options<'s> {
 
 impl Default for Options<'_> {
     fn default() -> Self {
-        let (access_policy, retention) = (AccessPolicy::Clock, Retention::default());
+        let access_policy = AccessPolicy::Clock;
+        let retention = Retention::default();
         Self { access_policy, retention, frees_lazily: true, rules: None, random: 0 }
     }
 }
@@ -204,7 +206,8 @@ impl<'s> Keyspace<'s> {
         command_context: CommandContext,
         options: Options<'s>,
     ) -> Self {
-        let (counts_frequency, random) = (store.evictor.is_on(), Cell::new(options.random));
+        let counts_frequency = store.evictor.is_on();
+        let random = Cell::new(options.random);
         Self {
             store,
             observer,

@@ -168,7 +168,9 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the shield's load record for a key, if there is one.
     fn load_record_mut(&mut self, key: &Key<'_>) -> Option<&mut LoadRecord> {
-        let (db, invalidated, rule) = (self.command_context.db, &self.store.invalidated, self.rule_of_fetched(key)?);
+        let db = self.command_context.db;
+        let invalidated = &self.store.invalidated;
+        let rule = self.rule_of_fetched(key)?;
         let load = self.shard_mut(key.shard()).loads.as_mut()?.get(record_id(db, key))?;
         invalidated.apply_missed_invalidations(load, db, key.bytes, rule.effective_times());
         Some(load)
@@ -176,7 +178,9 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the shield's load record for a key, and creates it if needed. Returns `None` if there is no room for it.
     fn load_record_or_insert(&mut self, key: &Key<'_>, rule: &Rule) -> Option<&mut LoadRecord> {
-        let (db, invalidated, now) = (self.command_context.db, &self.store.invalidated, self.wrapping_now());
+        let db = self.command_context.db;
+        let invalidated = &self.store.invalidated;
+        let now = self.wrapping_now();
         let name = record_id(db, key);
         let random = (self.lookups.random.get() ^ name ^ self.now_ms()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let now_ms = self.now_ms();
@@ -271,7 +275,8 @@ impl<'s> Keyspace<'s> {
     fn key_state_at(&self, key: &Key<'_>, rule: &Rule, at_ms: u64) -> Option<KeyState> {
         let Some(entry) = self.peek(key) else { return Some(KeyState::Nothing) };
         entry.value().as_string()?;
-        let (marks, deadline_ms) = (entry.marks(), entry.deadline_ms()?);
+        let marks = entry.marks();
+        let deadline_ms = entry.deadline_ms()?;
         if marks.contains(Marks::IN_DOUBT) {
             return Some(KeyState::InDoubt);
         }
@@ -316,9 +321,11 @@ impl<'s> Keyspace<'s> {
         client: ReadingClient,
         fetch: Option<FetchOptions>,
     ) -> Option<ReadVerdict> {
-        let (now, db, tally) = (self.wrapping_now(), self.command_context.db, &rule.tally);
-        let (share, times @ RuleTimes { lease_ms, .. }) =
-            (self.store.local_share_of_limit(rule.options.loads_max), rule.effective_times());
+        let now = self.wrapping_now();
+        let db = self.command_context.db;
+        let tally = &rule.tally;
+        let share = self.store.local_share_of_limit(rule.options.loads_max);
+        let times @ RuleTimes { lease_ms, .. } = rule.effective_times();
         if found == KeyState::InDoubt && self.load_records_mut(key).untracked_load_doubt_ms(times, now) > 0 {
             return None;
         }
@@ -407,7 +414,8 @@ impl<'s> Keyspace<'s> {
 
     /// Returns the state of the key's value if a client is loading a replacement for it.
     fn state_if_reloading(&mut self, key: &Key<'_>) -> Option<KeyState> {
-        let (rule, now) = (self.rule_of(key)?, self.wrapping_now());
+        let rule = self.rule_of(key)?;
+        let now = self.wrapping_now();
         let found = self.key_state(key, rule).filter(|found| *found != KeyState::Nothing)?;
         self.load_record_mut(key)?.is_leased(LEASE_MS_MAX, now).then_some(found)
     }
@@ -444,7 +452,8 @@ impl<'s> Keyspace<'s> {
             return None;
         };
         self.undo_removal(key);
-        let (times, now) = (rule.effective_times(), self.wrapping_now());
+        let times = rule.effective_times();
+        let now = self.wrapping_now();
         self.shield.is_invalidating |= self.peek(key).is_some();
         let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
         // With `LEASE auto`, some loads take longer than the lease. If the key has changed during such a load, the SET
@@ -638,7 +647,8 @@ impl<'s> Keyspace<'s> {
     /// Returns the TTL and marks for a value that was loaded with a lease token. If the token is no longer valid,
     /// releases its lease and returns `None`.
     pub fn fill_with_token(&mut self, key: &Key<'_>, token: Token, ttl: Ttl) -> Option<ShieldedTtl> {
-        let (rule, now) = (self.rule_of_fetched(key)?, self.wrapping_now());
+        let rule = self.rule_of_fetched(key)?;
+        let now = self.wrapping_now();
         let Some(fill) = self.load_record_mut(key)?.fill_with_token(token, rule.effective_times(), now) else {
             if self.peek(key).is_none() {
                 self.load_record_mut(key)?.note_refusal();

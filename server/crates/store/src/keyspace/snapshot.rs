@@ -58,7 +58,8 @@ impl<'s> Keyspace<'s> {
         copied_bytes_max: usize,
         wanted: impl Fn(u16) -> bool,
     ) -> Snapshot<'s> {
-        let (store, format_and_time) = (self.store(), (format, self.now_ms()));
+        let store = self.store();
+        let format_and_time = (format, self.now_ms());
         let mut snapshot = Snapshot {
             store,
             shard: 0,
@@ -90,7 +91,8 @@ impl<'s> Keyspace<'s> {
     /// snapshot if the value is too large to copy.
     #[cold]
     pub(crate) fn snapshot_before_write(&mut self, key: &Key<'_>) {
-        let (db, running) = (self.command_context.db, &self.store().snapshot);
+        let db = self.command_context.db;
+        let running = &self.store().snapshot;
         let shard = self.shard_mut(key.shard());
         shard.snapshot_large_values_before_write(db, Some(key.bytes));
         if shard.unsaved.as_mut().is_some_and(|unsaved| unsaved.claim_for_saving(db, key.slot, key.hash))
@@ -181,7 +183,8 @@ impl Shard {
             if records.bytes_len() >= len_max || self.save_large_collection_piece(unsaved, records) {
                 break;
             }
-            let ((db, position), mut large) = (unsaved.cursor, Vec::new());
+            let (db, position) = unsaved.cursor;
+            let mut large = Vec::new();
             if db >= self.db_count() {
                 return false;
             }
@@ -271,7 +274,8 @@ mod tests {
 
     fn write_at_random(ks: &mut Keyspace<'_>, rng: &mut fastrand::Rng, content: &mut ValuesByDbAndKey) {
         // Database 9 has all its keys in one shard, so walking that shard takes many steps.
-        let (db, name) = ([0, 1, 9][rng.usize(..3)], format!("k{}", rng.u32(..9000)).into_bytes());
+        let db = [0, 1, 9][rng.usize(..3)];
+        let name = format!("k{}", rng.u32(..9000)).into_bytes();
         ks.select_db(db);
         if rng.u16(..4000) == 0 {
             drop(ks.flush(Some(db), &mut crate::slots::SlotMask::all()));
@@ -293,12 +297,16 @@ mod tests {
 
     #[test]
     fn snapshot_has_each_key_once_as_it_was_at_the_beginning() {
-        let (store, mut rng, mut content) = (Store::new(1), fastrand::Rng::with_seed(7), ValuesByDbAndKey::new());
+        let store = Store::new(1);
+        let mut rng = fastrand::Rng::with_seed(7);
+        let mut content = ValuesByDbAndKey::new();
         let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(1));
         for _ in 0..2 {
             (0..10_000).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
-            let (wanted, mut snapshot) = (content.clone(), ks.begin_snapshot(Format::Redis, usize::MAX, |_| true));
-            let (mut writer, mut records) = (Writer::begin(Vec::new(), None).unwrap(), RecordBuffer::default());
+            let wanted = content.clone();
+            let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
+            let mut writer = Writer::begin(Vec::new(), None).unwrap();
+            let mut records = RecordBuffer::default();
             while snapshot.step(&mut records).unwrap() {
                 (0..30).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
             }

@@ -56,7 +56,8 @@ impl Keyspace<'_> {
         let db = self.db_mut(key);
         let mut entry = db.table.entry_mut(place);
         let view = entry.as_ref();
-        let (old_deadline_ms, access) = (view.deadline_ms(), view.access_clock());
+        let old_deadline_ms = view.deadline_ms();
+        let access = view.access_clock();
         let marks = if ttl == Ttl::Keep { view.marks() } else { Marks::empty() };
         let deadline_ms = match ttl {
             Ttl::Clear => None,

@@ -119,7 +119,8 @@ impl Decoder<'_, '_> {
     }
 
     fn zset(&mut self, kind: u8) -> Result<ZSet, Malformed> {
-        let (mut zset, mut member) = (ZSet::new(), Vec::new());
+        let mut zset = ZSet::new();
+        let mut member = Vec::new();
         for _ in 0..self.input.read_count()? {
             self.input.read_string_into(&mut member)?;
             let score =
@@ -151,7 +152,9 @@ impl Decoder<'_, '_> {
     }
 
     fn hash(&mut self, kind: u8, format: Format) -> Result<Hash, Malformed> {
-        let (mut hash, mut field, mut value) = (Hash::default(), Vec::new(), Vec::new());
+        let mut hash = Hash::default();
+        let mut field = Vec::new();
+        let mut value = Vec::new();
         let layout = (kind != kind::HASH).then_some(format);
         let earliest_ms = if kind == kind::HASH_DEADLINES { self.input.read_time_ms()?.ok_or(Malformed)? } else { 1 };
         for _ in 0..self.input.read_count()? {
@@ -181,11 +184,12 @@ impl Decoder<'_, '_> {
             self.input.read_time_ms()?;
         }
         let packed = self.input.read_string()?;
-        let (mut hash, mut items) = (Hash::default(), listpack::Items::new(&packed)?);
+        let mut hash = Hash::default();
+        let mut items = listpack::Items::new(&packed)?;
         let [mut field_digits, mut value_digits] = [itoa::Buffer::new(); 2];
         while let Some(field) = items.next()? {
-            let (value, deadline_ms) =
-                (items.next_required()?, u64::try_from(items.next_integer()?).map_err(|_| Malformed)?);
+            let value = items.next_required()?;
+            let deadline_ms = u64::try_from(items.next_integer()?).map_err(|_| Malformed)?;
             let pair = (field.as_bytes(&mut field_digits), value.as_bytes(&mut value_digits));
             add_field(&mut hash, pair, Some(deadline_ms).filter(|ms| *ms > 0), self.limits)?;
         }

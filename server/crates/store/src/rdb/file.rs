@@ -194,7 +194,8 @@ impl FileReader<'_> {
         limits: &EncodingLimits,
     ) -> Result<ReadOutcome<'_>, FileErrorKind> {
         self.is_in_key = false;
-        let (input, mut deadline_ms) = (&mut self.input, None);
+        let input = &mut self.input;
+        let mut deadline_ms = None;
         let first = loop {
             match input.read_byte()? {
                 opcode::DEADLINE_MS => deadline_ms = Some(input.read_time_ms()?.unwrap_or(0)),
@@ -215,7 +216,8 @@ impl FileReader<'_> {
                 Record::Aux { name, value }
             }
             opcode::RESIZE_DB => {
-                let (keys, _with_deadlines) = (input.read_count()?, input.read_number()?);
+                let keys = input.read_count()?;
+                let _with_deadlines = input.read_number()?;
                 Record::Size { db: self.db, keys }
             }
             opcode::LIBRARY => {
@@ -306,7 +308,8 @@ impl RecordBuffer {
     /// a hash without any other fields is not appended at all.
     pub fn push_key(&mut self, db: usize, key: &[u8], deadline_ms: Option<u64>, value: Value<'_>, how: (Format, u64)) {
         self.select_db(db);
-        let (len, (format, now_ms)) = (self.bytes.len(), how);
+        let len = self.bytes.len();
+        let (format, now_ms) = how;
         self.push_deadline(deadline_ms);
         match encode::value(&mut self.bytes, Some(key), value, format, now_ms) {
             Some(_) => self.keys += 1,
@@ -418,7 +421,8 @@ mod tests {
     use crate::{object::CollectionType, string::StringRef, types::hash::Hash};
 
     fn example_rdb_file(format: Format) -> Vec<u8> {
-        let (mut records, mut hash) = (RecordBuffer::default(), Hash::default());
+        let mut records = RecordBuffer::default();
+        let mut hash = Hash::default();
         hash.insert(b"f", b"v", 0, &EncodingLimits::default());
         hash.insert(b"g", b"w", 0, &EncodingLimits::default());
         hash.set_deadline(b"f", 7000, 0);
@@ -447,7 +451,8 @@ mod tests {
 
     #[test]
     fn both_formats_are_read_alike_however_the_bytes_arrive() {
-        let (redis, valkey) = (example_rdb_file(Format::Redis), example_rdb_file(Format::Valkey));
+        let redis = example_rdb_file(Format::Redis);
+        let valkey = example_rdb_file(Format::Valkey);
         assert!(redis.starts_with(b"REDIS0012") && valkey.starts_with(b"VALKEY080"));
         let wanted = describe_records(&redis[..]).unwrap();
         assert!(wanted.len() == 4 && wanted[2].starts_with("0 'text' Some(5000)") && wanted[3].starts_with("9 'hash'"));

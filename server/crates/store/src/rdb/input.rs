@@ -184,7 +184,8 @@ impl<'a> Input<'a> {
     }
 
     fn read_lzf_string(&mut self) -> Result<Vec<u8>, Malformed> {
-        let (compressed_len, len) = (self.read_count()?, self.read_count()?);
+        let compressed_len = self.read_count()?;
+        let len = self.read_count()?;
         self.expansion_left = self.expansion_left.and_then(|left| left.checked_sub(len));
         self.expansion_left.filter(|_| len <= STRING_LEN_MAX).ok_or(Malformed)?;
         lzf::decompress(self.read_bytes(compressed_len)?, len).ok_or(Malformed)

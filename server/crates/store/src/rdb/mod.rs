@@ -147,7 +147,8 @@ fn append_footer(payload: &mut Vec<u8>, version: u16) {
 pub fn relabel_unknown_version(payload: &[u8]) -> Option<Vec<u8>> {
     let (checked, checksum) = payload.split_last_chunk::<8>()?;
     let (body, version) = checked.split_last_chunk::<2>()?;
-    let (version, valkey) = (u16::from_le_bytes(*version), Format::Valkey.field_deadlines_version());
+    let version = u16::from_le_bytes(*version);
+    let valkey = Format::Valkey.field_deadlines_version();
     if format_of_version(version).is_some() || crc64::checksum(checked) != u64::from_le_bytes(*checksum) {
         return None;
     }

@@ -133,7 +133,8 @@ pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Resu
         decode_node(&input.read_string()?, id_from_bytes(base), &mut stream, &mut cells, limit)?;
     }
     let log = &mut stream.log;
-    let (len, last_id) = (input.read_count()?, decode_id(input)?);
+    let len = input.read_count()?;
+    let last_id = decode_id(input)?;
     if len != log.len() || last_id < log.last_id {
         return Err(Malformed);
     }
@@ -181,7 +182,8 @@ fn decode_node(
     limit: ChunkLimit,
 ) -> Result<(), Malformed> {
     let mut items = Items::new(bytes)?;
-    let (entries, removed) = (items.next_count()?, items.next_count()?);
+    let entries = items.next_count()?;
+    let removed = items.next_count()?;
     let fields_len = items.next_count()?;
     cells.clear();
     for _ in 0..fields_len {
@@ -231,14 +233,16 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
     // The pending entries come without their consumers. Each consumer lists its ids further on.
     let mut pending = BTreeMap::new();
     for _ in 0..input.read_count()? {
-        let (id, delivered_ms, deliveries) =
-            (id_from_bytes(input.read_array()?), decode_time_ms(input)?, input.read_number()?);
+        let id = id_from_bytes(input.read_array()?);
+        let delivered_ms = decode_time_ms(input)?;
+        let deliveries = input.read_number()?;
         if pending.insert(id, (delivered_ms, deliveries)).is_some() {
             return Err(Malformed);
         }
     }
     for _ in 0..input.read_count()? {
-        let (name, seen_ms) = (input.read_string()?.into_owned(), decode_time_ms(input)?);
+        let name = input.read_string()?.into_owned();
+        let seen_ms = decode_time_ms(input)?;
         let active_ms = match kind {
             kind::STREAM_3.. => input.read_time_ms()?,
             _ => Some(seen_ms),

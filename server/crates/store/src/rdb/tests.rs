@@ -234,7 +234,9 @@ fn dump_of_a_restored_stream_stays_in_proportion_to_its_payload_and_memory() {
     let dump_of = |stream: &Stream| dump(Value::Object(&stream.clone().into_object()), NOW_MS).unwrap();
     let one_node = ChunkLimit { max_bytes: usize::MAX, max_count: usize::MAX };
     for (name_len, value_len) in [(1000, 1), (1100, 1), (20_000, 1), (20_000, 500)] {
-        let (name, value, mut crafted) = (vec![b'f'; name_len], vec![b'v'; value_len], Stream::default());
+        let name = vec![b'f'; name_len];
+        let value = vec![b'v'; value_len];
+        let mut crafted = Stream::default();
         for ms in 1..=2000 {
             crafted.log.append(Id { ms, seq: 0 }, std::iter::once((&name[..], &value[..])), one_node);
         }

@@ -19,7 +19,8 @@ pub(super) fn for_each<'a>(
     reader.read_byte()?;
     while let Some(field_len) = read_length(&mut reader)? {
         visit(Item::Bytes(reader.read_bytes(field_len)?))?;
-        let (value_len, unused) = (read_length(&mut reader)?.ok_or(Malformed)?, reader.read_byte()?);
+        let value_len = read_length(&mut reader)?.ok_or(Malformed)?;
+        let unused = reader.read_byte()?;
         visit(Item::Bytes(reader.read_bytes(value_len)?))?;
         reader.read_bytes(unused.into())?;
     }

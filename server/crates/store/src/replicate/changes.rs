@@ -209,7 +209,8 @@ impl Shard {
         is_wanted: impl Fn(Kind) -> bool,
         now_ms: u32,
     ) -> ChangeList {
-        let (whole, slots) = (self.whole_database_mask(), self.slots.get_or_insert_default());
+        let whole = self.whole_database_mask();
+        let slots = self.slots.get_or_insert_default();
         let confirmed = limits.confirmed[usize::from(slot)].load(Relaxed);
         let is_final = confirmed & SEALED_BIT != 0 && limits.waits_for_replicas.load(Relaxed);
         let confirmed = if is_final { confirmed & !SEALED_BIT } else { u64::MAX };
@@ -231,7 +232,9 @@ impl Shard {
             kind,
         };
         let state = slots.state_mut(slot);
-        let (history, at, complete_from) = (state.history(), state.at, state.changes_complete_after.max(lost));
+        let history = state.history();
+        let at = state.at;
+        let complete_from = state.changes_complete_after.max(lost);
         let unconfirmed = at.seq.saturating_sub(confirmed);
         ChangeList { history, at, complete_from, unconfirmed, changes: listed.iter().map(change).collect() }
     }
@@ -279,7 +282,8 @@ impl ShardSlotStates {
     }
 
     fn drop_old_changes(&mut self, limits: &SharedChangeListState) {
-        let (now_ms, kept_ms) = (limits.now_ms(), limits.kept_ms.load(Relaxed));
+        let now_ms = limits.now_ms();
+        let kept_ms = limits.kept_ms.load(Relaxed);
         if self.changes.first().is_none_or(|oldest| age_ms(now_ms, oldest.at_ms) <= kept_ms) {
             return;
         }
@@ -356,7 +360,8 @@ fn is_whole_database(whole: u16, db: u8) -> bool {
 /// Truncates the list to its latest `len` changes. One flush entry per slot, meaning "any key may have changed",
 /// replaces the dropped overwrites and deletions. Returns each slot's highest dropped sequence number.
 fn truncate_to_latest(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) -> [u64; SLOTS_PER_SHARD] {
-    let (mut lost, mut flushes) = ([0; SLOTS_PER_SHARD], [None; SLOTS_PER_SHARD]);
+    let mut lost = [0; SLOTS_PER_SHARD];
+    let mut flushes = [None; SLOTS_PER_SHARD];
     let dropped = ..changes.len().saturating_sub(len);
     for &change in &changes[dropped] {
         let index = slot_index_in_shard(change.slot);
@@ -454,7 +459,8 @@ impl SlotControl<'_> {
     /// to that number. A replica that inherits the entry would later report it as a change that the owner has missed,
     /// and the owner would delete the key.
     pub(super) fn advance_seq_to_cover_changes(&mut self, now_ms: u64) {
-        let (slot, seq) = (self.slot, self.position().seq);
+        let slot = self.slot;
+        let seq = self.position().seq;
         let mut listed = self.shard.slots.iter().flat_map(|slots| &slots.changes);
         if listed.any(|change| change.slot == slot && change.seq > seq) && self.role() == Role::Owner {
             let mut effects = PendingEffects::default();
@@ -466,7 +472,8 @@ impl SlotControl<'_> {
     /// Adds the owner's changes to this replica's list. Does nothing unless this node replicates the slot in `epoch`.
     pub fn inherit_changes(&mut self, epoch: u64, changes: &[Change]) {
         if matches!(self.role(), Role::Replica | Role::Filling) && self.follows_epoch(epoch) {
-            let (slot, limits) = (self.slot, &self.store.changes);
+            let slot = self.slot;
+            let limits = &self.store.changes;
             for &Change { hash, seq, age_ms, db, kind } in changes {
                 let at_ms = limits.now_ms().wrapping_sub(age_ms);
                 self.shard.add_to_change_list(ChangeEntry { hash, seq, at_ms, slot, db, kind }, limits);
@@ -481,8 +488,10 @@ impl SlotControl<'_> {
         if self.role() != Role::Owner {
             return 0;
         }
-        let (slot, mine) = (self.slot, self.changes(usize::MAX, now_boot_ms + OVERWRITE_MARGIN_MS));
-        let (outdated, whole) = (mine.keys_outdated_by(theirs), self.shard.whole_database_mask());
+        let slot = self.slot;
+        let mine = self.changes(usize::MAX, now_boot_ms + OVERWRITE_MARGIN_MS);
+        let outdated = mine.keys_outdated_by(theirs);
+        let whole = self.shard.whole_database_mask();
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
         let mut listed: Vec<ChangeEntry> = Vec::new();
@@ -514,7 +523,8 @@ impl SlotControl<'_> {
             let keys: Vec<Box<[u8]>> = content.entries().filter(is_wrong).map(|entry| entry.key().into()).collect();
             for key in &keys {
                 effects.push((slot, db.into(), now_ms), [&b"DEL"[..], key].into_iter());
-                let (hash, seq) = (content.table.hash(key), mine.at.seq + effects.items().len() as u64);
+                let hash = content.table.hash(key);
+                let seq = mine.at.seq + effects.items().len() as u64;
                 listed.push(ChangeEntry { hash, seq, at_ms: now_boot_ms as u32, slot, db, kind: Kind::Lapse });
             }
             self.drop_keys(db.into(), &keys);

@@ -50,7 +50,9 @@ impl Shard {
                 continue;
             }
             self.snapshot_large_values_before_write(index, None);
-            let (from, database, seed) = (dropped.entries.len(), self.database(index), self.seed());
+            let from = dropped.entries.len();
+            let database = self.database(index);
+            let seed = self.seed();
             self.db_mut(index).drop_slots(slots, &mut dropped.entries);
             let Some(unsaved) = &mut self.unsaved else { continue };
             for entry in dropped.entries.split_off(from) {
@@ -69,7 +71,8 @@ impl Shard {
     /// keys in one range of hashes. The range is derived from the slot's replication position, which owner and replica
     /// share. Returns `None` if a value, or the table of a spread database, is too large to digest under the lock.
     pub(crate) fn digest_slot(&self, slot: u16) -> Option<u128> {
-        let (mut digest, mut has_large) = (0, false);
+        let mut digest = 0;
+        let mut has_large = false;
         for index in 0..self.db_count() {
             let Some(content) = self.db(index).filter(|content| content.slot_keys[slot_index_in_shard(slot)] > 0)
             else {

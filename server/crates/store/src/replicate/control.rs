@@ -59,7 +59,8 @@ impl Store {
         mut guard: ShardGuard<'_>,
         change: impl FnOnce(&mut SlotControl<'_>) -> R,
     ) -> R {
-        let (mut dropped, mut wakes) = (DroppedKeys::default(), SendersToWake::default());
+        let mut dropped = DroppedKeys::default();
+        let mut wakes = SendersToWake::default();
         let shard = &mut *guard;
         let result = change(&mut SlotControl { slot, shard, store: self, dropped: &mut dropped, wakes: &mut wakes });
         drop(guard);
@@ -154,7 +155,9 @@ impl SlotControl<'_> {
     /// Makes this node the slot's owner in a new epoch. Keeps the slot's keys if `is_warm`, and otherwise starts empty.
     /// `replicas` are the streams to those replicas that are at the same replication position as this node.
     pub fn become_owner(&mut self, epoch: u64, is_warm: bool, replicas: &[Arc<Outgoing>], now_ms: u64) {
-        let (slot, role, before) = (self.slot, self.role(), self.position());
+        let slot = self.slot;
+        let role = self.role();
+        let before = self.position();
         let was_owner = matches!(role, Role::Owner | Role::Parked);
         if !is_warm {
             // Drop the keys, but keep the change list: another node may not have these changes yet.
@@ -227,7 +230,8 @@ impl SlotControl<'_> {
     pub fn discard_data(&mut self) {
         const IMMEDIATE_SWEEP_KEYS_MAX: usize = 1024;
         if !matches!(self.role(), Role::Owner | Role::Parked | Role::Nothing) {
-            let (slot, slots) = (self.slot, self.slots());
+            let slot = self.slot;
+            let slots = self.slots();
             slots.recent.forget_slot(slot);
             slots.discarded |= ShardSlots::single(slot).0;
             if self.shard.len() <= IMMEDIATE_SWEEP_KEYS_MAX {
@@ -280,7 +284,8 @@ impl SlotControl<'_> {
     }
 
     fn add_link(&mut self, outgoing: &Arc<Outgoing>, rejoin: Option<PartialCopy<'_>>, now_ms: u64) -> bool {
-        let (slot, state) = (self.slot, self.state());
+        let slot = self.slot;
+        let state = self.state();
         if !matches!(state.role, Role::Owner | Role::Parked) {
             return false;
         }
@@ -302,7 +307,8 @@ impl SlotControl<'_> {
 
     /// Sends the next part of the slot to a replica that is being filled.
     pub fn send_fill_chunk(&mut self, to: Identity, now_ms: u64, now_boot_ms: u64) -> FillStep {
-        let (slot, limits) = (self.slot, &self.store.changes);
+        let slot = self.slot;
+        let limits = &self.store.changes;
         let changes = |shard: &mut Shard| shard.changes_for_replica(slot, limits);
         let step = self.shard.fill_chunk(slot, to, changes, now_ms, now_boot_ms, self.wakes);
         if matches!(step, FillStep::Done(_)) {
@@ -350,7 +356,8 @@ impl SlotControl<'_> {
         let state = self.state();
         let at =
             state.replicas.iter().position(|link| link.replica_identity() == to && link.start_position <= position)?;
-        let (epoch, lost) = (state.at.epoch, state.replicas.swap_remove(at));
+        let epoch = state.at.epoch;
+        let lost = state.replicas.swap_remove(at);
         self.notify_removed_replicas(ReplicaLinks::from_iter([lost]), epoch, now_ms);
         Some((epoch, to))
     }
@@ -403,7 +410,8 @@ impl SlotControl<'_> {
 
     /// Resumes a parked slot. Returns `false` if it was not parked.
     pub fn unpark(&mut self) -> bool {
-        let (slot, state) = (self.slot, self.state());
+        let slot = self.slot;
+        let state = self.state();
         if state.role != Role::Parked {
             return false;
         }
@@ -422,7 +430,8 @@ impl SlotControl<'_> {
     /// Sends the slot's digest to its complete replicas, which compare it with their own. Does nothing if this node is
     /// not serving the slot, or the slot is too large to digest.
     pub fn send_digest_to_replicas(&mut self, now_ms: u64) {
-        let (slot, state) = (self.slot, self.state());
+        let slot = self.slot;
+        let state = self.state();
         if state.role != Role::Owner || state.complete_replicas().next().is_none() {
             return;
         }
@@ -454,7 +463,8 @@ impl SlotControl<'_> {
             return 0;
         }
         let state = self.state();
-        let (seq, slot_seq) = (written.map(|at| at.seq.min(state.at.seq)), state.at.seq);
+        let seq = written.map(|at| at.seq.min(state.at.seq));
+        let slot_seq = state.at.seq;
         if state.is_provisional {
             return 0;
         }

@@ -165,7 +165,9 @@ impl Shard {
         let FillStage::Filling(mut cursor) = state.replicas[index].stage else { return FillStep::Gone };
         let mut link = state.replicas.swap_remove(index);
         let lacking = link.extras.as_mut().and_then(|extras| extras.lacking.take());
-        let (start, stream, shard) = (link.stage, link.outgoing.clone(), usize::from(slot) % SHARDS);
+        let start = link.stage;
+        let stream = link.outgoing.clone();
+        let shard = usize::from(slot) % SHARDS;
         let is_abreast = |other: &ReplicaLink| {
             Arc::ptr_eq(&other.outgoing, &stream)
                 && other.stage == start
@@ -178,7 +180,8 @@ impl Shard {
             ShardSlots::filtered(shard, |other| other == slot || lacking.is_none() && links_of(other).any(is_abreast));
         let mut bytes = 0;
         let mut is_kept = true;
-        let (mut buckets, mut large) = (0, Vec::new());
+        let mut buckets = 0;
+        let mut large = Vec::new();
         while is_kept && cursor < END_CURSOR && bytes < BYTES_PER_CHUNK && buckets < BUCKETS_PER_CHUNK {
             buckets += 1;
             is_kept = link.append(now_ms, wakes, |buf| {
@@ -284,7 +287,8 @@ pub(super) fn put_value(
     deadline_ms: Option<u64>,
 ) {
     let Some(payload) = rdb::dump_for_replica(value) else { return };
-    let (key, access) = (entry.key(), entry.packed_access_and_marks() | encoding_bits(entry));
+    let key = entry.key();
+    let access = entry.packed_access_and_marks() | encoding_bits(entry);
     put_key_record(buf, &KeyRecord { slot, epoch, db: db as u8, deadline_ms, access, key, payload: &payload });
 }
 

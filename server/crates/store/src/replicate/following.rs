@@ -59,7 +59,8 @@ impl SlotControl<'_> {
     /// A node with outdated data (`Role::Behind`) accepts only a partial resync. A full copy would erase its change
     /// list, which the owner has to see first.
     pub fn on_fill_begin(&mut self, fill: &SlotCopyStart<'_>, is_owners: bool) -> Result<(), Refusal> {
-        let (slot, state) = (self.slot, self.state());
+        let slot = self.slot;
+        let state = self.state();
         let may_begin = match (&fill.rejoin, state.role) {
             (Some(rejoin), Role::Parked | Role::Replica | Role::Behind) => rejoin.from == state.at,
             (None, Role::Replica | Role::Filling) => is_owners && fill.at.epoch >= state.epoch_min,
@@ -128,7 +129,9 @@ impl SlotControl<'_> {
         if db.is_none() {
             self.store.compaction.note_flush();
         }
-        let (slot, at_ms, db) = (self.slot, self.store.changes.now_ms(), db.map_or(ALL_DATABASES, |db| db as u8));
+        let slot = self.slot;
+        let at_ms = self.store.changes.now_ms();
+        let db = db.map_or(ALL_DATABASES, |db| db as u8);
         self.shard.add_to_change_list(
             ChangeEntry { hash: FULL_FLUSH_HASH, seq: at.seq, at_ms, slot, db, kind: Kind::Flush },
             &self.store.changes,
@@ -145,7 +148,8 @@ impl SlotControl<'_> {
     /// Stops replicating the slot. Discards the data if it is incomplete or `is_wrong`. Returns the slot's position,
     /// and whether this node was a replica, complete or not. If it was not, nothing changes.
     pub fn stop_replicating(&mut self, is_wrong: bool) -> (SlotPosition, bool) {
-        let (role, at) = (self.role(), self.position());
+        let role = self.role();
+        let at = self.position();
         match role {
             Role::Replica if !is_wrong => self.set_role(Role::Behind),
             Role::Replica | Role::Filling => self.discard_data(),

@@ -213,7 +213,8 @@ impl SlotState {
 
     /// Records that an epoch begins with the present data.
     pub(crate) fn begin_epoch(&mut self, epoch: u64) {
-        let (at, mut history) = (SlotPosition { epoch, ..self.at }, self.history());
+        let at = SlotPosition { epoch, ..self.at };
+        let mut history = self.history();
         history.begin_epoch(at);
         self.set_history(at, &history);
     }

@@ -111,7 +111,8 @@ impl Shard {
     ) -> bool {
         let DeferredKeys { waiting, begun } = link.deferred_mut();
         let is_deferred = waiting.remove(&key) || begun.take_if(|begun| begun.key == key).is_some();
-        let (mut transfer, mut sent) = (is_deferred.then(|| CollectionTransfer::new(key, now_ms)), 0);
+        let mut transfer = is_deferred.then(|| CollectionTransfer::new(key, now_ms));
+        let mut sent = 0;
         while transfer.is_some() {
             let Some(bytes) = self.advance_transfer(slot, link, &mut transfer, now_ms, wakes) else { return false };
             sent += bytes;
@@ -143,7 +144,8 @@ impl Shard {
     /// Writes the transfer's next piece. Returns the index at which the following piece begins, or `None` after the
     /// last.
     fn put_next_piece(&self, buf: &mut Vec<u8>, slot: u16, transfer: &CollectionTransfer) -> Option<usize> {
-        let ((db, key), at) = (&transfer.key, self.position(slot));
+        let (db, key) = &transfer.key;
+        let at = self.position(slot);
         let head = EffectHead { slot, at, db: *db as u8, now_ms: transfer.dated_ms, write: None };
         let Some(entry) = self.db(*db).and_then(|content| content.get(key)) else {
             put_effect_words(buf, &head, &[b"DEL", key]);
@@ -195,7 +197,9 @@ fn minimal_initial_value(object: &Object) -> Option<Object> {
 
 /// Writes the effects for one piece, from the index `from` on. Returns the number of its elements, or of stream nodes.
 fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &Object, from: usize) -> usize {
-    let (words, digits, mut deadlines) = (&mut Vec::new(), &mut itoa::Buffer::new(), Vec::new());
+    let words = &mut Vec::new();
+    let digits = &mut itoa::Buffer::new();
+    let mut deadlines = Vec::new();
     let (name, words_each, count) = match object {
         Object::List(list) => ("RPUSH", 1, encode_collection_piece(words, list.iter_from(from), put_word)),
         Object::Set(set) => {
@@ -242,7 +246,8 @@ fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &O
 }
 
 fn put_stream_entries(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], node: &Node) {
-    let (words, digits) = (&mut Vec::new(), &mut itoa::Buffer::new());
+    let words = &mut Vec::new();
+    let digits = &mut itoa::Buffer::new();
     for entry in node.iter() {
         words.clear();
         put_words_count(words, 3 + 2 * entry.len());
@@ -258,8 +263,12 @@ fn put_final_effects(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'
     let key = entry.key();
     if let Value::Object(Object::Stream(stream)) = entry.value() {
         let log = &stream.log;
-        let (last, added, removed) = (log.last_id.text(), log.added.to_string(), log.max_removed_id.text());
-        let (last, added, removed) = (last.as_bytes(), added.as_bytes(), removed.as_bytes());
+        let last = log.last_id.text();
+        let added = log.added.to_string();
+        let removed = log.max_removed_id.text();
+        let last = last.as_bytes();
+        let added = added.as_bytes();
+        let removed = removed.as_bytes();
         put_effect_words(buf, head, &[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", removed]);
     }
     match entry.deadline_ms() {

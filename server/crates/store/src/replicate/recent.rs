@@ -105,7 +105,8 @@ impl RecentWrites {
             }
         }
         let replies = self.replies.make_contiguous();
-        let (mut from, mut kept_len) = (0, 0);
+        let mut from = 0;
+        let mut kept_len = 0;
         self.writes.retain(|write| {
             let reply = from..from + write.reply_len as usize;
             from = reply.end;
@@ -235,7 +236,8 @@ mod tests {
         let mut recent = RecentWrites::default();
         let numbered =
             |origin, count| WriteId { origin, number: WriteId::number_with_retry_window(count..count + 1, count) };
-        let (blocked, of_idle_origin) = (id(1), numbered(2, 1));
+        let blocked = id(1);
+        let of_idle_origin = numbered(2, 1);
         recent.put(1, retention_at(10), &WriteWithReply { id: blocked, reply: Some(b"blocked") });
         for count in 2..=10_000 {
             recent.put(

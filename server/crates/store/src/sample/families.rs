@@ -63,7 +63,8 @@ fn is_separator(byte: u8) -> bool {
 /// The beginning of a key that names its family.
 pub(super) fn family_prefix(key: &[u8]) -> &str {
     let head = key[..key.len().min(PREFIX_LEN_MAX)].utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    let (mut len, mut has_name) = (0, false);
+    let mut len = 0;
+    let mut has_name = false;
     for word in head.split_inclusive(|it| u8::try_from(it).is_ok_and(is_separator)) {
         let is_odd = word.chars().any(|it| it.is_control() || it == '*');
         let word = word.as_bytes();
@@ -156,8 +157,8 @@ impl Families {
             on_merge(&[index], CATCH_ALL_FAMILY);
             return index;
         }
-        let (merged, mut parent) =
-            (below(ancestor), FamilyEntry { prefix: ancestor.into(), is_merged: true, ..FamilyEntry::default() });
+        let merged = below(ancestor);
+        let mut parent = FamilyEntry { prefix: ancestor.into(), is_merged: true, ..FamilyEntry::default() };
         for sibling in merged.iter().filter_map(|index| self.0[usize::from(*index)].take()) {
             parent.add(&sibling);
         }
@@ -256,7 +257,8 @@ mod tests {
 
     #[test]
     fn siblings_are_merged_when_the_table_is_full() {
-        let (mut families, mut rng) = (Families::default(), fastrand::Rng::with_seed(1));
+        let mut families = Families::default();
+        let mut rng = fastrand::Rng::with_seed(1);
         let mut read = |key: String| {
             let family = families.find_or_add(key.as_bytes(), true, |_, _| {});
             families.count_reads(family, true, 1);

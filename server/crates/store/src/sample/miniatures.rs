@@ -170,7 +170,8 @@ pub(super) fn miniature_indexes(mut sizes: MiniatureMask) -> impl Iterator<Item 
 
 impl Default for Miniatures {
     fn default() -> Self {
-        let (small, main) = (VecDeque::new, VecDeque::new);
+        let small = VecDeque::new;
+        let main = VecDeque::new;
         let empty =
             |_| Miniature { room_bytes: u64::MAX, used_bytes: 0, len: 0, small: small(), main: main(), ghost_end: 0 };
         Self {
@@ -373,10 +374,12 @@ impl Miniatures {
         self.remove_if_expired(at, now_ms);
         let ttl_ms =
             deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms).clamp(1, TTL_MS_MAX) as u32);
-        let (ends_ms, deadline_ms) = ((now_ms as u32).wrapping_add(ttl_ms), deadline_ms.unwrap_or(0) as u32);
+        let ends_ms = (now_ms as u32).wrapping_add(ttl_ms);
+        let deadline_ms = deadline_ms.unwrap_or(0) as u32;
         let record = &mut self.records[at];
         let was_stored = std::mem::replace(&mut record.is_stored, true);
-        let (old_bytes, reached) = (std::mem::replace(&mut record.bytes, bytes), record.loading);
+        let old_bytes = std::mem::replace(&mut record.bytes, bytes);
+        let reached = record.loading;
         self.stored_len += usize::from(!was_stored);
         self.stored_bytes = self.stored_bytes + u64::from(bytes) - if was_stored { old_bytes.into() } else { 0 };
         if !was_stored || record.deadline_ms != deadline_ms {
@@ -384,7 +387,8 @@ impl Miniatures {
             miniature_indexes(reached & record.present).for_each(|size| record.times[size] = ends_ms);
         }
         (record.is_recent, record.scans_since_seen) = (true, 0);
-        let (present, unqueued) = (record.present, record.promoted & !record.in_main);
+        let present = record.present;
+        let unqueued = record.promoted & !record.in_main;
         self.touch(at, if touch { reached } else { 0 });
         miniature_indexes(unqueued & LIMITED_MINIATURES).for_each(|size| self.promote(at, size));
         for size in miniature_indexes(if bytes == old_bytes { 0 } else { present }) {
@@ -470,7 +474,9 @@ impl Miniatures {
 
     fn admit(&mut self, at: usize, size: usize, deadline_ms: u32) {
         self.make_room(size, self.records[at].bytes.into());
-        let (record, miniature, bit) = (&mut self.records[at], &mut self.sizes[size], 1 << size);
+        let record = &mut self.records[at];
+        let miniature = &mut self.sizes[size];
+        let bit = 1 << size;
         let age = miniature.ghost_end.wrapping_sub(std::mem::replace(&mut record.times[size], deadline_ms));
         let is_remembered = record.ghosts & bit != 0 && f64::from(age) < miniature.len as f64 * GHOST_RATIO;
         (record.present, record.ghosts) = (record.present | bit, record.ghosts & !bit);
@@ -502,7 +508,9 @@ impl Miniatures {
     /// the key goes to the end.
     fn promote(&mut self, at: usize, size: usize) {
         let is_evictable = self.is_evictable(at);
-        let (record, main, bit) = (&mut self.records[at], &mut self.sizes[size].main, 1 << size);
+        let record = &mut self.records[at];
+        let main = &mut self.sizes[size].main;
+        let bit = 1 << size;
         record.promoted |= bit;
         if is_evictable && record.in_main & bit == 0 {
             record.in_main |= bit;
@@ -516,7 +524,8 @@ impl Miniatures {
     /// Pops the oldest record index from the small queue. `None` if there is none, or its key was removed or promoted.
     fn pop_small(&mut self, size: usize) -> Option<usize> {
         let at = usize::from(self.sizes[size].small.pop_front()?);
-        let (record, bit) = (&mut self.records[at], 1 << size);
+        let record = &mut self.records[at];
+        let bit = 1 << size;
         record.in_small &= !bit;
         (record.present & !record.promoted & bit != 0).then_some(at)
     }
@@ -544,7 +553,8 @@ impl Miniatures {
                     continue;
                 }
                 self.remove(at, bit, MissCause::Evicted);
-                let (record, miniature) = (&mut self.records[at], &mut self.sizes[size]);
+                let record = &mut self.records[at];
+                let miniature = &mut self.sizes[size];
                 miniature.ghost_end = miniature.ghost_end.wrapping_add(1);
                 (record.ghosts, record.times[size]) = (record.ghosts | bit, miniature.ghost_end);
             }

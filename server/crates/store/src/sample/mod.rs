@@ -151,7 +151,8 @@ impl Sampler {
     /// Adapts the sampling rates and the simulated caches to the node's settings and traffic.
     pub fn tick(&self, conditions: &SamplerInputs) {
         let state = &mut *self.state.lock();
-        let (events, reads) = (std::mem::take(&mut state.events), std::mem::take(&mut state.reads));
+        let events = std::mem::take(&mut state.events);
+        let reads = std::mem::take(&mut state.reads);
         let keys_max = match conditions.limit_bytes {
             0 => KEYS_MAX,
             bytes => ((bytes / MAXMEMORY_TO_SAMPLE_BYTES_RATIO).saturating_sub(FIXED_OVERHEAD_BYTES)
@@ -342,9 +343,11 @@ impl Keyspace<'_> {
 
     #[inline(never)]
     fn record_read(&self, key: &Key<'_>, found: Option<EntryRef<'_>>, touch: bool, is_drawn: bool) {
-        let (sampler, command_context) = (&self.store().sampler, &self.command_context);
+        let sampler = &self.store().sampler;
+        let command_context = &self.command_context;
         let Some(mut state) = sampler.state.try_lock().filter(|_| command_context.client_id != 0) else { return };
-        let (state, id) = (&mut *state, KeyId::new(key.hash, command_context.db));
+        let state = &mut *state;
+        let id = KeyId::new(key.hash, command_context.db);
         if is_drawn {
             let weight = sampler.read_mask.load(Relaxed) + 1;
             let family = state.family_of(key.bytes, true);
@@ -404,10 +407,12 @@ impl Keyspace<'_> {
 
     #[inline(never)]
     fn record_change(&self, key: &Key<'_>, class: EventClass) {
-        let (sampler, now_ms) = (&self.store().sampler, self.now_ms());
+        let sampler = &self.store().sampler;
+        let now_ms = self.now_ms();
         let found = self.peek_including_expired(key).map(size_and_deadline);
         let Some(mut state) = sampler.state.try_lock() else { return };
-        let (state, id) = (&mut *state, KeyId::new(key.hash, self.command_context.db));
+        let state = &mut *state;
+        let id = KeyId::new(key.hash, self.command_context.db);
         state.events = state.events.saturating_add(1);
         if let Some(found) = found {
             if let Some(at) = sampler.find_or_add_record(state, id, key.bytes, now_ms) {
@@ -446,7 +451,8 @@ impl Store {
         let is_complete = self.scan_sampled_keys(&mut |db, hash, entry| {
             has_java_keys |= entry.key().starts_with(JAVA_STREAM_HEADER);
 
-            let (found, state) = (size_and_deadline(entry), &mut *self.sampler.state.lock());
+            let found = size_and_deadline(entry);
+            let state = &mut *self.sampler.state.lock();
             if let Some(at) = self.sampler.find_or_add_record(state, KeyId::new(hash, db), entry.key(), now_ms) {
                 state.miniatures.mark_stored(at, || found, now_ms);
             }
@@ -478,7 +484,8 @@ impl Store {
         (from, mut position): (usize, u32),
         visit: &mut dyn FnMut(usize, u64, EntryRef<'_>),
     ) -> Option<(usize, u32)> {
-        let (sampler, owned) = (&self.sampler, shard.owned_slots());
+        let sampler = &self.sampler;
+        let owned = shard.owned_slots();
         let has_keys = |db: &usize| shard.db(*db).is_some_and(|content| content.len_in_slots(owned) > 0);
         let db = (from..shard.db_count()).find(has_keys)?;
         if db != from {

@@ -33,7 +33,9 @@ impl Cache {
         if self.now_ms.is_multiple_of(100) {
             self.len = (0..SHARDS).map(|shard| self.store.lock(shard).len()).sum();
             let rooms = CAPACITY_FACTORS.map(|room| room * self.len_max as f64 / self.len.max(1) as f64);
-            let (limit_bytes, policy, now_ms) = (LIMIT_BYTES, Policy::default(), self.now_ms);
+            let limit_bytes = LIMIT_BYTES;
+            let policy = Policy::default();
+            let now_ms = self.now_ms;
             self.store.sampler.tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
             let mut ks = Keyspace::new(&self.store, &NoObserver, CommandContext::background_at(now_ms));
             let mut sweeper = crate::expire::Sweeper::default();
@@ -86,7 +88,8 @@ fn miniatures_predict_the_misses_at_other_sizes() {
     const READS: u64 = 60_000;
     for ttl_ms in [None, Some(15_000)] {
         let replay = |room: f64| {
-            let (mut cache, mut rng) = (Cache::new((3000.0 * room.min(100.0)) as usize), fastrand::Rng::with_seed(3));
+            let mut cache = Cache::new((3000.0 * room.min(100.0)) as usize);
+            let mut rng = fastrand::Rng::with_seed(3);
             (0..READS)
                 .for_each(|_| cache.get_or_load(&format!("key:{}", (30_000.0 * rng.f64().powi(4)) as u64), ttl_ms));
             cache

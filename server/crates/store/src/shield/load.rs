@@ -434,7 +434,8 @@ impl LoadRecord {
         if !self.accepts(token) {
             return None;
         }
-        let (leased_at, doubt_ms) = (token.leased_at(), self.token_doubt_ms(token, times, now));
+        let leased_at = token.leased_at();
+        let doubt_ms = self.token_doubt_ms(token, times, now);
         if doubt_ms > 0 {
             self.outdated_nil_at = self.outdated_nil_at.later_of(leased_at);
         }
@@ -527,7 +528,8 @@ mod tests {
 
     #[test]
     fn moment_before_the_low_bits_start_again_is_earlier() {
-        let (before, after) = (WrappingTime::from_unix_ms((7 << 32) - 10), WrappingTime::from_unix_ms((7 << 32) + 20));
+        let before = WrappingTime::from_unix_ms((7 << 32) - 10);
+        let after = WrappingTime::from_unix_ms((7 << 32) + 20);
         assert!(after.is_after(before) && !before.is_after(after));
         assert_eq!((after.since_ms(before), before.since_ms(after)), (30, 0));
         assert!(!WrappingTime::NEVER.is_within(u32::MAX, after) && after.is_after(WrappingTime::NEVER));
@@ -610,7 +612,8 @@ mod tests {
     #[test]
     fn token_outlasts_its_lease_but_no_write() {
         let mut load = LoadRecord::new(7);
-        let (first, second) = (fetch_lease_token(&mut load, 0), fetch_lease_token(&mut load, 3000));
+        let first = fetch_lease_token(&mut load, 0);
+        let second = fetch_lease_token(&mut load, 3000);
         assert!(!LoadRecord::new(8).accepts(first) && load.release_lease(first).is_none());
         let fill = load.fill_with_token(first, TIMES, at(4000)).unwrap();
         assert_eq!((fill.doubt_ms, fill.load_ms), (0, Some(4000)));

@@ -172,7 +172,8 @@ impl LoadRecords {
     pub(crate) fn clean(&mut self, now: WrappingTime) -> bool {
         // Records older than a `LEASE` are still useful for late SETs and cached absences. Keep them only while the
         // table is less than half full, to leave room for new loads.
-        let (lease_ms, has_room) = (self.lease_ms, self.by_key.len() < self.records_max() / 2);
+        let lease_ms = self.lease_ms;
+        let has_room = self.by_key.len() < self.records_max() / 2;
         let is_useful = |load: &LoadRecord| {
             load.has_recent_activity(2 * lease_ms, now)
                 || load.has_pending_load(LEASE_MS_MAX, now)
@@ -253,7 +254,8 @@ mod tests {
         let causes: [fn(&mut LoadRecords, WrappingTime); 3] =
             [LoadRecords::note_untracked_activity, LoadRecords::note_flush, overflow];
         for cause in causes {
-            let (mut loads, later) = (LoadRecords::default(), WrappingTime::from_unix_ms(101_000));
+            let mut loads = LoadRecords::default();
+            let later = WrappingTime::from_unix_ms(101_000);
             cause(&mut loads, WrappingTime::from_unix_ms(1000));
             assert!(!loads.clean(later));
             assert_eq!(
@@ -276,7 +278,8 @@ mod tests {
 
     #[test]
     fn absence_is_forgotten_when_another_node_has_served_the_key() {
-        let (mut loads, now) = (full_of_absent_keys(), WrappingTime::from_unix_ms(2000));
+        let mut loads = full_of_absent_keys();
+        let now = WrappingTime::from_unix_ms(2000);
         loads.note_untracked_activity(now);
         assert!(!loads.by_key.values().any(|load| load.is_absent_at_origin(now)));
     }

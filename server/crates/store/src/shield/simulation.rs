@@ -135,7 +135,8 @@ impl World {
                 world.schedule(at_ms, Event::Delete);
             }
             let sets = world.random.f64() < clients.setters;
-            let (gap_ms, then_ms) = (world.random.u64(..30), world.random.u64(..20));
+            let gap_ms = world.random.u64(..30);
+            let then_ms = world.random.u64(..20);
             world.schedule(at_ms + gap_ms, Event::Write { sets, then_ms });
         }
         let mut at_ms = 0;
@@ -271,7 +272,8 @@ fn cache_agrees_with_the_origin_and_causes_few_loads() {
     ];
     for (kind, load_ms_max) in kinds.into_iter().flat_map(|kind| [5, 300, 1500, 8000].map(|ms| (kind, ms))) {
         let clients = Workload { load_ms: f64::from(load_ms_max), load_ms_max, ..kind };
-        let (shielded, plain) = (run_all_seeds(clients, true), run_all_seeds(clients, false));
+        let shielded = run_all_seeds(clients, true);
+        let plain = run_all_seeds(clients, false);
         let wrong = shielded.iter().position(|outcome| outcome.is_wrong);
         assert_eq!(wrong, None, "the seed that ended with a wrong value: {clients:?}");
         let loads = |all: &[Outcome]| all.iter().map(|outcome| outcome.loads - outcome.doubts).sum::<u32>();

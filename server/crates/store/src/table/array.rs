@@ -195,7 +195,8 @@ impl BucketArray {
     pub(crate) fn update<R>(&mut self, place: Location, change: impl FnOnce(EntryBox) -> (EntryBox, R)) -> R {
         let block = self.entry_ptr(place);
         let bucket = &self.buckets[place.bucket];
-        let (tag, meta) = (bucket.tag(place.lane), bucket.meta(place.lane));
+        let tag = bucket.tag(place.lane);
+        let meta = bucket.meta(place.lane);
         bucket.clear(place.lane);
         // SAFETY: the lane held the address of an entry that this table owned. The lane is empty now, so the entry has
         // no other owner, and a panic in `change` cannot leave a dangling address.
@@ -275,7 +276,8 @@ impl BucketArray {
     pub(super) fn drain(&mut self, mut take: impl FnMut(EntryBox, u8)) {
         for bucket in 0..self.buckets.len() {
             for lane in self.buckets[bucket].occupied() {
-                let (place, meta) = (Location { bucket, lane }, self.buckets[bucket].meta(lane));
+                let place = Location { bucket, lane };
+                let meta = self.buckets[bucket].meta(lane);
                 take(self.remove(self.hash(self.entry(place).key()), place), meta);
             }
         }
@@ -618,7 +620,8 @@ mod tests {
 
     #[test]
     fn published_array_is_kept_until_the_next_publication() {
-        let (mut table, hint) = (BucketArray::new(1, 0), TablePrefetchHint::default());
+        let mut table = BucketArray::new(1, 0);
+        let hint = TablePrefetchHint::default();
         hint.publish(&mut table);
         let (published, count) = hint.address_and_bucket_count().expect("a published array");
         for number in 0..1000_u32 {

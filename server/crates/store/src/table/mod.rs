@@ -321,7 +321,8 @@ mod tests {
         const PERMANENT_KEYS: u32 = 400;
         let mut table = Table::new(1, 0, true);
         add(&mut table, 0..PERMANENT_KEYS);
-        let (mut seen, mut next) = (Vec::new(), Some(0));
+        let mut seen = Vec::new();
+        let mut next = Some(0);
         for quarter in 1..=4_u64 {
             while let Some(position) = next.filter(|position| u64::from(*position) < quarter << 30) {
                 next = table.scan(position, |entry| seen.push(u32::from_le_bytes(entry.key().try_into().unwrap())));

@@ -207,7 +207,8 @@ fn reading_thread_is_safe_beside_commands() {
         }
     };
     std::thread::scope(|scope| {
-        let (writer, mut rng) = (scope.spawn(write), fastrand::Rng::with_seed(SEED));
+        let writer = scope.spawn(write);
+        let mut rng = fastrand::Rng::with_seed(SEED);
         while !writer.is_finished() {
             store.prefetch_entry(rng.u64(..), shard, &sync::pin());
         }

@@ -160,7 +160,8 @@ impl Buffer {
     /// Gives a part of the bytes a new length, and returns it for the caller to fill.
     #[inline]
     pub(super) fn resize_range(&mut self, part: Range<usize>, len: usize) -> &mut [u8] {
-        let (old_end, end) = (self.len(), self.len() - part.len() + len);
+        let old_end = self.len();
+        let end = self.len() - part.len() + len;
         if end > old_end {
             if end > self.capacity() {
                 self.reserve_exact(round_up(end) - old_end);

@@ -83,7 +83,8 @@ fn trace_back(a: &[u8], b: &[u8], table: &[u32]) -> Lcs {
     let width = b.len() + 1;
     let mut lcs = Lcs::default();
     let mut run: Option<Match> = None;
-    let (mut i, mut j) = (a.len(), b.len());
+    let mut i = a.len();
+    let mut j = b.len();
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
             i -= 1;
@@ -140,7 +141,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_runs_spell_the_subsequence_in_both_strings(a in "[abc]{0,30}", b in "[abc]{0,30}") {
-            let (a, b) = (a.as_bytes(), b.as_bytes());
+            let a = a.as_bytes();
+            let b = b.as_bytes();
             let lcs = longest_common_subsequence(a, b, MAX_TABLE_BYTES).expect("small");
             let spell = |text: &[u8], range: fn(&Match) -> (usize, usize)| -> Vec<u8> {
                 lcs.matches.iter().rev().flat_map(|run| text[range(run).0..=range(run).1].to_vec()).collect()

@@ -77,7 +77,8 @@ impl Disk for MemoryDisk {
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn WritableFile>> {
-        let (folder, file) = (&mut *self.0.borrow_mut(), File::default());
+        let folder = &mut *self.0.borrow_mut();
+        let file = File::default();
         if folder.is_full {
             return Err(ErrorKind::StorageFull.into());
         }

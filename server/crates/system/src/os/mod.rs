@@ -32,12 +32,13 @@ mod tests {
     #[test]
     fn both_twins_count_the_same_processor_time() {
         let total = |[user, system]: [Duration; 2]| user + system;
-        let (before, began) = (total(linux::user_and_system_cpu_time()), Instant::now());
+        let before = total(linux::user_and_system_cpu_time());
+        let began = Instant::now();
         while total(linux::user_and_system_cpu_time()) < before + Duration::from_millis(50) {
             assert!(began.elapsed() < Duration::from_secs(60), "the processor time does not grow");
         }
-        let (earlier, between) =
-            (total(portable::user_and_system_cpu_time()), total(linux::user_and_system_cpu_time()));
+        let earlier = total(portable::user_and_system_cpu_time());
+        let between = total(linux::user_and_system_cpu_time());
         // Allow 20 ms of slack, because Linux rounds user time and system time each down to 10 ms.
         assert!(
             (earlier.saturating_sub(Duration::from_millis(20))..=total(portable::user_and_system_cpu_time()))

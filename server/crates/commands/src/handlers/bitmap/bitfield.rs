@@ -201,9 +201,11 @@ impl FieldType {
     /// Writes the field at a bit offset. Bytes after the end of `bytes` are not written.
     fn write(self, bytes: &mut [u8], offset: usize, value: i64) {
         let shift = 72 - (offset % 8) as u32 - self.bits;
-        let (mask, value) = (self.mask() << shift, (u128::from(value as u64) & self.mask()) << shift);
+        let mask = self.mask() << shift;
+        let value = (u128::from(value as u64) & self.mask()) << shift;
         for at in 0..9 {
-            let (mask, value) = ((mask >> (64 - at * 8)) as u8, (value >> (64 - at * 8)) as u8);
+            let mask = (mask >> (64 - at * 8)) as u8;
+            let value = (value >> (64 - at * 8)) as u8;
             if mask != 0
                 && let Some(byte) = bytes.get_mut(offset / 8 + at)
             {

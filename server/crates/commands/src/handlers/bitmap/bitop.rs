@@ -127,7 +127,8 @@ mod tests {
 
     /// The result for one bit.
     fn expected(operation: Operation, bits: &[bool]) -> bool {
-        let (first, others) = (bits[0], &bits[1..]);
+        let first = bits[0];
+        let others = &bits[1..];
         let any = others.contains(&true);
         match operation {
             Operation::And => !bits.contains(&false),

@@ -200,7 +200,8 @@ const fn mask(offset: usize) -> u8 {
 
 /// The number of set bits in the range, which must be within `bytes`.
 fn count_ones(bytes: &[u8], range: RangeInclusive<usize>) -> u64 {
-    let (first, last) = (*range.start() / 8, *range.end() / 8);
+    let first = *range.start() / 8;
+    let last = *range.end() / 8;
     let Some(covered) = bytes.get(first..=last) else { return 0 };
     let outside = |byte: u8, outside: u8| u64::from((byte & outside).count_ones());
     let before = outside(bytes[first], !mask_from_bit(*range.start()));
@@ -216,7 +217,8 @@ fn count_all_ones(bytes: &[u8]) -> u64 {
 
 /// The offset of the first bit in the range with the value `wanted`. The range must be within `bytes`.
 fn find_bit(bytes: &[u8], wanted: bool, range: RangeInclusive<usize>) -> Option<usize> {
-    let (first, last) = (*range.start() / 8, *range.end() / 8);
+    let first = *range.start() / 8;
+    let last = *range.end() / 8;
     // XOR with `flip` turns the wanted bits into ones, so that one search finds both values.
     let flip = if wanted { 0 } else { 0xff };
     let first_one = |at: usize, byte: u8| (byte != 0).then(|| at * 8 + byte.leading_zeros() as usize);
@@ -289,7 +291,8 @@ mod tests {
             ],
             ends: (usize, usize),
         ) {
-            let (a, b) = (ends.0 % (bytes.len() * 8), ends.1 % (bytes.len() * 8));
+            let a = ends.0 % (bytes.len() * 8);
+            let b = ends.1 % (bytes.len() * 8);
             let range = a.min(b)..=a.max(b);
             let ones = range.clone().filter(|&offset| is_set(&bytes, offset)).count() as u64;
             prop_assert_eq!(count_ones(&bytes, range.clone()), ones);

@@ -109,7 +109,8 @@ fn renamenx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Renames the key. Returns `false`, and changes nothing, if the new name exists and `replaces` is not set.
 fn rename_key(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, replaces: bool) -> Result<bool, CommandError> {
-    let (from, to) = (ctx.key(args, 1), ctx.key(args, 2));
+    let from = ctx.key(args, 1);
+    let to = ctx.key(args, 2);
     if !ctx.ks.exists(&from) {
         return Err(CommandError::NoSuchKey);
     }
@@ -133,7 +134,8 @@ const SAME_OBJECT_ERROR: CommandError = CommandError::coded("ERR source and dest
 /// `COPY source destination [DB destination-db] [REPLACE]`
 fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let from_db = ctx.session.db;
-    let (mut to_db, mut replaces) = (from_db, false);
+    let mut to_db = from_db;
+    let mut replaces = false;
     let mut at = 3;
     while at < args.len() {
         if args.is(at, "replace") {
@@ -149,7 +151,8 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         at += 1;
     }
-    let (from, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(2)));
+    let from = ctx.key(args, 1);
+    let to = ctx.node.store.key(to_db, args.get(2));
     if from_db == to_db && from.bytes == to.bytes {
         return Err(SAME_OBJECT_ERROR);
     }
@@ -183,11 +186,13 @@ fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if ctx.session.caller.is_redirected() {
         return Err(CommandError::err("MOVE is not allowed in cluster mode"));
     }
-    let (from_db, to_db) = (ctx.session.db, parse_db_index(args, 2)?);
+    let from_db = ctx.session.db;
+    let to_db = parse_db_index(args, 2)?;
     if from_db == to_db {
         return Err(SAME_OBJECT_ERROR);
     }
-    let (key, to) = (ctx.key(args, 1), ctx.node.store.key(to_db, args.get(1)));
+    let key = ctx.key(args, 1);
+    let to = ctx.node.store.key(to_db, args.get(1));
     ctx.check_kept_memory_for_move(&key, to_db, to.bytes, None)?;
     let is_taken = ctx.ks.in_database(to_db, |ks| ks.exists(&to));
     let moved = if is_taken { None } else { ctx.ks.take(&key) };

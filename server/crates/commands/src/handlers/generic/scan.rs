@@ -23,7 +23,8 @@ use crate::handlers::ctx::Ctx;
 pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let pattern = KeyPattern::new(args.get(1));
     ctx.read_and_report_covered_slots(|ctx, slots| {
-        let (open, mut count) = (ctx.reply.begin_aggregate(), 0);
+        let open = ctx.reply.begin_aggregate();
+        let mut count = 0;
         let visit = |entry: EntryRef<'_>| {
             if pattern.matches(entry.key()) {
                 ctx.reply.bulk(entry.key());

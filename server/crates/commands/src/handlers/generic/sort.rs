@@ -160,7 +160,8 @@ impl LookupPattern<'_> {
     /// The value at the key that results from the pattern and `element`. `name` is a reusable buffer.
     fn look_up<'k>(self, ks: &'k Keyspace<'_>, element: &[u8], name: &mut Vec<u8>) -> Option<Cow<'k, [u8]>> {
         let star = self.0.iter().position(|&byte| byte == b'*')?;
-        let (prefix, behind) = (&self.0[..star], &self.0[star + 1..]);
+        let prefix = &self.0[..star];
+        let behind = &self.0[star + 1..];
         // A trailing `->` names no hash field, and counts as part of the key's name.
         let arrow = memchr::memmem::find(behind, b"->").filter(|at| at + 2 < behind.len());
         let (suffix, field) = match arrow {

@@ -96,7 +96,8 @@ fn geodist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let distance_m = ctx.ks.read_collection::<ZSet>(&key)?.and_then(|set| {
-        let (from, to) = (set.score(args.get(2))?, set.score(args.get(3))?);
+        let from = set.score(args.get(2))?;
+        let to = set.score(args.get(3))?;
         Some(Position::from_score(from).distance_m(Position::from_score(to)))
     });
     match distance_m {

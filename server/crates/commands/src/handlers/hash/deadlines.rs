@@ -139,7 +139,8 @@ fn record_expire_outcomes(
         ctx.ks.note_field_deadline(key, deadline_ms);
         if ctx.ks.records_effects() {
             let set = fields_with_outcome(fields, outcomes, FieldExpireOutcome::Set);
-            let (mut deadline, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
+            let mut deadline = itoa::Buffer::new();
+            let mut count = itoa::Buffer::new();
             let deadline = deadline.format(deadline_ms).as_bytes();
             let count = count.format(set.len()).as_bytes();
             record_effect_with_fields(ctx, key, &[b"HPEXPIREAT", key.bytes, deadline, b"FIELDS", count], &set);
@@ -406,7 +407,8 @@ fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRe
     if !ctx.ks.records_effects() {
         return;
     }
-    let (mut deadline, mut count) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let mut deadline = itoa::Buffer::new();
+    let mut count = itoa::Buffer::new();
     let mut words = vec![&b"HSETEX"[..], key.bytes];
     match deadline_ms {
         Some(deadline_ms) => words.extend([&b"PXAT"[..], deadline.format(deadline_ms).as_bytes()]),
@@ -420,8 +422,11 @@ fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRe
 
 impl<'a> HsetexRequest<'a> {
     fn parse(ctx: &Ctx<'_, '_>, args: &Args<'a>) -> Result<Self, CommandError> {
-        let (mut on_hash, mut on_fields, mut deadlines) = (None, None, HsetexTtlOption::Clear);
-        let (mut at, fields_at) = (2, FieldArgs::keyword_index(args, 2)?);
+        let mut on_hash = None;
+        let mut on_fields = None;
+        let mut deadlines = HsetexTtlOption::Clear;
+        let mut at = 2;
+        let fields_at = FieldArgs::keyword_index(args, 2)?;
         while at < fields_at {
             if let Some(condition) = HsetexCondition::parse(args, at) {
                 let slot = if condition.is_on_fields() { &mut on_fields } else { &mut on_hash };

@@ -156,7 +156,8 @@ fn set_fields(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Result<usize, CommandEr
 /// `HSETNX key field value`
 pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
-    let (field, value) = (args.get(2), args.get(3));
+    let field = args.get(2);
+    let value = args.get(3);
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
     let is_new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
@@ -222,7 +223,8 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let increment = args.integer(3)?;
     let key = ctx.key(args, 1);
-    let (field, now_ms) = (args.get(2), ctx.now_ms());
+    let field = args.get(2);
+    let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
     // Errors occur only for an existing field, so a failure never leaves a newly created hash empty.
     let new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
@@ -245,7 +247,8 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
         return Err(CommandError::coded("ERR value is NaN or Infinity"));
     }
     let key = ctx.key(args, 1);
-    let (field, now_ms) = (args.get(2), ctx.now_ms());
+    let field = args.get(2);
+    let now_ms = ctx.now_ms();
     let old = edit_hash(ctx.ks, &key, [field], |hash| match hash.get(field, now_ms) {
         Some(value) => LongDouble::parse(value).ok_or(CommandError::coded("ERR hash value is not a float")),
         None => Ok(LongDouble::ZERO),

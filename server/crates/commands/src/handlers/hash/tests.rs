@@ -127,7 +127,8 @@ fn effects_contain_final_deadlines_and_sums() {
 
 #[test]
 fn replica_has_the_same_fields_as_its_owner() {
-    let (mut owner, mut copy) = (Harness::without_ttl_jitter(), Harness::without_ttl_jitter());
+    let mut owner = Harness::without_ttl_jitter();
+    let mut copy = Harness::without_ttl_jitter();
     owner.run_flattened("HSETEX h PX 500 FIELDS 3 a 1 b 2 c 3");
     owner.run_flattened("HPEXPIRE h 700 FIELDS 1 b");
     owner.run_flattened("HPERSIST h FIELDS 1 a");
@@ -142,7 +143,8 @@ fn replica_has_the_same_fields_as_its_owner() {
 
 #[test]
 fn replica_hides_expired_fields_but_does_not_delete_them() {
-    let (mut owner, mut copy) = (Harness::without_ttl_jitter(), Harness::without_ttl_jitter());
+    let mut owner = Harness::without_ttl_jitter();
+    let mut copy = Harness::without_ttl_jitter();
     owner.run_flattened("HSETEX h PX 500 FIELDS 1 a 1");
     owner.replicate_to(&mut copy);
     copy.now_ms += 500;

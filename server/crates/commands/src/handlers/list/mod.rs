@@ -193,7 +193,8 @@ fn lindex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `LRANGE key start stop`
 fn lrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (start, stop) = (args.integer(2)?, args.integer(3)?);
+    let start = args.integer(2)?;
+    let stop = args.integer(3)?;
     let key = ctx.key(args, 1);
     let Some(list) = ctx.ks.read_collection::<List>(&key)? else {
         ctx.reply.raw(shared::EMPTY_ARRAY);
@@ -313,7 +314,8 @@ fn lrem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `LTRIM key start stop`
 fn ltrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (start, stop) = (args.integer(2)?, args.integer(3)?);
+    let start = args.integer(2)?;
+    let stop = args.integer(3)?;
     let key = ctx.key(args, 1);
     let Some(mut list) = ctx.ks.collection_mut::<List>(&key)? else {
         ctx.reply.ok();

@@ -156,7 +156,8 @@ pub(super) fn lmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
 pub(super) fn lmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (from, to) = (ListEnd::parse(args, 3)?, ListEnd::parse(args, 4)?);
+    let from = ListEnd::parse(args, 3)?;
+    let to = ListEnd::parse(args, 4)?;
     move_or_reply_null(ctx, args, from, to)
 }
 
@@ -166,7 +167,8 @@ pub(super) fn rpoplpush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult
 }
 
 fn move_or_reply_null(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, from: ListEnd, to: ListEnd) -> CommandResult {
-    let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
+    let source = ctx.key(args, 1);
+    let destination = ctx.key(args, 2);
     if !move_element(ctx, &source, &destination, from, to)? {
         ctx.reply.null();
     }
@@ -265,7 +267,8 @@ pub(super) fn blmpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
 pub(super) fn blmove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (from, to) = (ListEnd::parse(args, 3)?, ListEnd::parse(args, 4)?);
+    let from = ListEnd::parse(args, 3)?;
+    let to = ListEnd::parse(args, 4)?;
     let timeout_ms = timeout::parse_seconds_timeout_ms(args, 5, ctx.now_ms())?;
     move_or_block(ctx, args, from, to, timeout_ms)
 }
@@ -283,7 +286,8 @@ fn move_or_block(
     to: ListEnd,
     timeout_ms: Option<u64>,
 ) -> CommandResult {
-    let (source, destination) = (ctx.key(args, 1), ctx.key(args, 2));
+    let source = ctx.key(args, 1);
+    let destination = ctx.key(args, 2);
     let is_there = ctx.ks.has_collection::<List>(&source)?;
     if is_there && !ctx.must_yield_to_earlier_waiters(&source) && move_element(ctx, &source, &destination, from, to)? {
         return Ok(());

@@ -229,7 +229,8 @@ fn function_restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         error => error.into(),
     })?;
     let texts: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
-    let (names, catalog) = (load_libraries(ctx.node, &texts, Some(policy), false)?, &ctx.node.cluster.catalog);
+    let names = load_libraries(ctx.node, &texts, Some(policy), false)?;
+    let catalog = &ctx.node.cluster.catalog;
     if policy == RestorePolicy::Flush {
         catalog.record_code_flush(Library);
     }
@@ -240,7 +241,8 @@ fn function_restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
 fn function_list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (mut pattern, mut with_code) = (None, false);
+    let mut pattern = None;
+    let mut with_code = false;
     let mut index = 2;
     while index < args.len() {
         if !with_code && args.is(index, "withcode") {

@@ -191,7 +191,8 @@ fn find_script_by_digest(engine: &Engine, texts: &ScriptCache, digest: &[u8]) ->
 /// Returns the cached script for an EVAL, or compiles it. Before compiling, evicts earlier EVAL scripts down to half of
 /// the memory limit for scripts and functions.
 fn get_or_compile(ctx: &Ctx<'_, '_>, engine: &Engine, text: &[u8]) -> Result<Arc<Script>, CommandError> {
-    let (texts, digest) = (&ctx.node.scripts.texts, ScriptCache::digest_of(text));
+    let texts = &ctx.node.scripts.texts;
+    let digest = ScriptCache::digest_of(text);
     if let Some(script) = engine.find_compiled_script(&digest, texts).or_else(|| texts.find(&digest)) {
         return Ok(script);
     }
@@ -345,7 +346,8 @@ fn run_script(
         }
         lock_all_shards(ctx)?;
     }
-    let (db, reply_from) = (ctx.session.db, ctx.reply.len());
+    let db = ctx.session.db;
+    let reply_from = ctx.reply.len();
     let mut run = ScriptRun {
         args,
         kind: callee.kind,
@@ -449,7 +451,9 @@ impl ScriptRun<'_, '_, '_> {
     }
 
     fn write_return_value(&mut self, engine: &Engine, value: &Value) -> Option<(Vec<u8>, bool)> {
-        let (node, reads, mut out) = (self.ctx.node, self.resp, std::mem::take(self.ctx.reply.buf()));
+        let node = self.ctx.node;
+        let reads = self.resp;
+        let mut out = std::mem::take(self.ctx.reply.buf());
         let mut reply = node.memory.reply_writer(&mut out, self.ctx.reply.version(), false);
         let mut goes_on = || self.check_interrupt() == ScriptControl::GoOn;
         let mut writer =
@@ -538,7 +542,8 @@ impl ScriptRun<'_, '_, '_> {
         }
         self.ctx.node.check_transaction_memory(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
         let hashed = self.lock_command_keys(spec, named, args).map_err(|error| (Some(counted), error))?;
-        let (settings, db) = (self.ctx.settings, self.ctx.session.db);
+        let settings = self.ctx.settings;
+        let db = self.ctx.session.db;
         if writes && !settings.keep.is_empty() {
             match self.ctx.node.memory.check_kept_keys_limit(settings, db, spec, args) {
                 Ok(()) => self.has_written_kept |= args.from(1).take(2).any(|key| settings.keep.has(db, key)),
@@ -563,8 +568,8 @@ impl ScriptRun<'_, '_, '_> {
 
     /// Checks whether the script's caller may run a command.
     fn check_access(&self, user: &User, command: &'static Command, args: &Args<'_>) -> CommandResult {
-        let (client, call) =
-            (&self.ctx.session.client, rondache_acl::call::Call::new(command.index, args, self.ctx.session.db));
+        let client = &self.ctx.session.client;
+        let call = rondache_acl::call::Call::new(command.index, args, self.ctx.session.db);
         user.check(&call).map_err(|denial| {
             let running = LastCommand::of(registry::by_name(self.args.get(0)).map_or(0, |(index, _)| index), self.args);
             self.ctx.node.note_denial(client, user, &call, denial, rondache_acl::log::Context::Lua, running);
@@ -739,9 +744,10 @@ impl Host for ScriptRun<'_, '_, '_> {
             self.stop = Some(StopReason::Shutdown);
             return ScriptControl::Stop;
         }
-        let (node, ran) = (self.ctx.node, self.began.elapsed());
-        let (mut threshold_ms, deadline_ms) =
-            (self.ctx.settings.busy_reply_ms, self.ctx.settings.cluster.request_deadline_ms);
+        let node = self.ctx.node;
+        let ran = self.began.elapsed();
+        let mut threshold_ms = self.ctx.settings.busy_reply_ms;
+        let deadline_ms = self.ctx.settings.cluster.request_deadline_ms;
         if threshold_ms == 0 {
             return ScriptControl::GoOn;
         }
@@ -804,7 +810,8 @@ impl ScriptRun<'_, '_, '_> {
 
     /// Registers the script, once, as running longer than `busy-reply-threshold`, so that SCRIPT KILL can find it.
     fn register_as_overdue(&mut self) -> &OverdueScript {
-        let (node, ks) = (self.ctx.node, &self.ctx.ks);
+        let node = self.ctx.node;
+        let ks = &self.ctx.ks;
         self.overdue.get_or_insert_with(|| {
             let overdue = Arc::new(OverdueScript {
                 kind: self.kind,

@@ -232,7 +232,9 @@ fn write_argument_docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, argument
     reply.bulk(b"arguments");
     reply.array(arguments.len());
     for argument in arguments {
-        let (name, type_name, is_group) = (argument.name(), argument.type_name(), !argument.parts().is_empty());
+        let name = argument.name();
+        let type_name = argument.type_name();
+        let is_group = !argument.parts().is_empty();
         let mut texts = vec![("name", name.as_str()), ("type", type_name)];
         texts.extend((!is_group).then_some(("display_text", name.as_str())));
         texts.extend(argument.token.map(|token| ("token", token)));

@@ -99,7 +99,8 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     let tls = load_tls(ctx, &changes)?;
     let users = ctx.node.settings.update(|settings| {
-        let (before, cluster) = (settings.users.clone(), settings.cluster.clone());
+        let before = settings.users.clone();
+        let cluster = settings.cluster.clone();
         apply_changes(settings, &changes)?;
         settings
             .cluster
@@ -142,7 +143,8 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn audit_setting_change(ctx: &Ctx<'_, '_>, parameter: &Parameter, value: &str) {
     let audit = &ctx.node.records.audit;
     if audit.is_on() {
-        let (user, client) = (ctx.session.user_name(), ctx.session.client.addr.to_string());
+        let user = ctx.session.user_name();
+        let client = ctx.session.client.addr.to_string();
         audit.add(&Event::SettingChanged { user, client, setting: parameter.name, value: truncate_for_audit(value) });
     }
 }

@@ -64,7 +64,8 @@ fn write_partial_result(reply: &mut ReplyWriter<'_>, rates: &[(DbAndKey, u64)]) 
 
 /// Writes the reply of `HOTKEYS GET` by merging `parts`, the hot keys that each node has reported.
 pub fn merge_partial_results(parts: &[&[u8]], reply: &mut ReplyWriter<'_>) {
-    let (mut sums, mut top_k) = (BTreeMap::<DbAndKey, u64>::new(), 0);
+    let mut sums = BTreeMap::<DbAndKey, u64>::new();
+    let mut top_k = 0;
     for (len_max, mut rest) in parts.iter().filter_map(|part| parse_reply_header(parse_reply_header(part)?.1)) {
         top_k = top_k.max(len_max);
         while let Some((name, rate)) = parse_next_key_rate(&mut rest) {

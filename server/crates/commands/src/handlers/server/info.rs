@@ -258,7 +258,8 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report
         .add_zero_fields("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
     report.field("mem_allocator", "jemalloc");
-    let (compaction, savings) = (&ctx.node.memory.compaction, ctx.node.store.savings());
+    let compaction = &ctx.node.memory.compaction;
+    let savings = ctx.node.store.savings();
     report.field("active_defrag_running", u8::from(compaction.is_defragmenting()));
     report.field("compressed_values", savings.values);
     report.field("compression_saved_bytes", savings.saved_bytes());
@@ -338,7 +339,8 @@ fn total_error_replies(ctx: &Ctx<'_, '_>) -> u64 {
 
 /// Writes `# Persistence`. The fork and AOF fields are constants, included because clients and dashboards expect them.
 fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
-    let (snapshots, changes) = (&ctx.node.snapshots, ctx.node.key_change_count());
+    let snapshots = &ctx.node.snapshots;
+    let changes = ctx.node.key_change_count();
     report.field("loading", u8::from(snapshots.is_loading()));
     report.field("async_loading", 0);
     if snapshots.is_loading() {
@@ -463,7 +465,10 @@ fn cpu_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
 fn commandstats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let workers = ctx.node.stats.workers();
     for (slot, name) in table::counter_names() {
-        let (mut calls, mut ns, mut rejected, mut failed) = (0, 0, 0, 0);
+        let mut calls = 0;
+        let mut ns = 0;
+        let mut rejected = 0;
+        let mut failed = 0;
         for counters in workers.iter().filter_map(|worker| worker.commands.get(slot)) {
             calls += counters.calls.get();
             ns += counters.ns.get();

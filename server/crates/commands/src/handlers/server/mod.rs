@@ -110,7 +110,8 @@ fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     }
     index(1, "ERR invalid first DB index")?;
     index(2, "ERR invalid second DB index")?;
-    let (first, second) = (parse_db_index(args, 1)?, parse_db_index(args, 2)?);
+    let first = parse_db_index(args, 1)?;
+    let second = parse_db_index(args, 2)?;
     ctx.ks.swap_databases(first, second);
     ctx.reply.ok();
     Ok(())

@@ -25,7 +25,8 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     ctx.node.check_may_save()?;
-    let (snapshots, client) = (&ctx.node.snapshots, ctx.session.client.id);
+    let snapshots = &ctx.node.snapshots;
+    let client = ctx.session.client.id;
     if snapshots.state().is_saving_for_others(client) {
         return Err(CommandError::err("Background save already in progress"));
     }

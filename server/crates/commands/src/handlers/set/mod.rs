@@ -130,7 +130,9 @@ fn smembers(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `SMOVE source destination member`
 fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (source, destination, member) = (ctx.key(args, 1), ctx.key(args, 2), args.get(3));
+    let source = ctx.key(args, 1);
+    let destination = ctx.key(args, 2);
+    let member = args.get(3);
     if !ctx.ks.has_collection::<Set>(&source)? {
         ctx.reply.integer(0);
         return Ok(());

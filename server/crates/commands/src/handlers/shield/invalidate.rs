@@ -12,7 +12,8 @@ use crate::handlers::ctx::Ctx;
 
 /// `INVALIDATE prefix`: replies with the number of deleted keys.
 pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (prefix, now_ms) = (args.get(1), ctx.now_ms());
+    let prefix = args.get(1);
+    let now_ms = ctx.now_ms();
     check_no_wildcard(prefix).map_err(CommandError::err)?;
     if prefix.is_empty() {
         return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));

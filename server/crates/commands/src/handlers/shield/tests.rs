@@ -364,7 +364,8 @@ fn every_read_of_a_missing_key_may_begin_a_load() {
     let strings = ["GETEX page:1 EX 300", "EXISTS page:1", "STRLEN page:1"].map(|read| (read, "SET page:1 old"));
     let hashes = ["HMGET page:1 f", "HGETALL page:1", "EXISTS page:1"].map(|read| (read, "HSET page:1 f old"));
     for (read, write) in strings.into_iter().chain(hashes) {
-        let (mut harness, mut replica) = (node_with_shield_rule(""), node_with_shield_rule(""));
+        let mut harness = node_with_shield_rule("");
+        let mut replica = node_with_shield_rule("");
         [read, "DEL page:1", write, "EXPIRE page:1 300"].iter().for_each(|line| drop(harness.run(line)));
         harness.replicate_to(&mut replica);
         assert_eq!([ttl_ms(&mut harness, "page:1"), ttl_ms(&mut replica, "page:1")], [9000; 2], "{read}");
@@ -512,7 +513,8 @@ fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
         harness.run(&format!("SELECT {db}"));
         (0..3000).for_each(|number| drop(harness.run(&format!("MSET gone:{number} v"))));
         ["SADD gone:set a", "SET gon v", "GET page:1"].iter().for_each(|line| drop(harness.run(line)));
-        let (token, other) = (fetch_lease_token(&mut harness, "gone:new"), fetch_lease_token(&mut harness, "other"));
+        let token = fetch_lease_token(&mut harness, "gone:new");
+        let other = fetch_lease_token(&mut harness, "other");
         assert_eq!(
             [harness.run("INVALIDATE gone:"), run_to_completion(&mut harness, "INVALIDATE gone:")],
             [PENDING_REPLY, ":3001|"]
@@ -555,7 +557,8 @@ const DIRECT_CHECK_COUNT: usize = 7;
 #[ignore = ".ci/ignored long"]
 fn key_exists_for_all_reads_and_deletions_or_for_none() {
     for seed in 0..4 {
-        let (mut random, stale_ms) = (fastrand::Rng::with_seed(seed), seed % 2 * 2000);
+        let mut random = fastrand::Rng::with_seed(seed);
+        let stale_ms = seed % 2 * 2000;
         let mut nodes =
             [node_with_shield_rule(&format!("EARLY 1s WAIT 0 STALE {stale_ms}ms")), Harness::without_ttl_jitter()];
         for _ in 0..100 {
@@ -565,7 +568,8 @@ fn key_exists_for_all_reads_and_deletions_or_for_none() {
                 node.now_ms += 3000;
             }
             for _ in 0..5 {
-                let (pause_ms, index) = (random.u64(..2000), random.usize(..EXISTENCE_CHECKS.len()));
+                let pause_ms = random.u64(..2000);
+                let index = random.usize(..EXISTENCE_CHECKS.len());
                 nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
                 for line in EXISTENCE_CHECKS[index].split('|') {
                     let [seen, wanted] = nodes.each_mut().map(|node| run_to_completion(node, line));

@@ -22,7 +22,8 @@ const AUTOCLAIM_ATTEMPTS_PER_ENTRY: usize = 10;
 /// `XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE] [JUSTID]
 /// [LASTID id]`
 pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
+    let key = ctx.key(args, 1);
+    let now_ms = ctx.now_ms();
     let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
@@ -57,7 +58,8 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         claimed += 1;
     }
     ctx.reply.end_array(open, claimed);
-    let (is_new, changes) = (claim.is_new, claim.changes);
+    let is_new = claim.is_new;
+    let changes = claim.changes;
     record_claim_changes(ctx, &key, is_new, changes);
     Ok(())
 }
@@ -67,7 +69,8 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let min_idle_ms = parse_min_idle_ms(args, "XAUTOCLAIM")?;
     let start = stream::parse_range_start(args.get(5))?;
     let (count, only_ids) = parse_xautoclaim_options(args)?;
-    let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
+    let key = ctx.key(args, 1);
+    let now_ms = ctx.now_ms();
     let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
@@ -81,7 +84,8 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         reply_entries(&mut ctx.reply, found.claimed.iter().filter_map(|id| log.get(*id)));
     }
     reply_ids(&mut ctx.reply, &found.removed);
-    let (is_new, changes) = (claim.is_new, claim.changes);
+    let is_new = claim.is_new;
+    let changes = claim.changes;
     record_claim_changes(ctx, &key, is_new, changes);
     Ok(())
 }
@@ -146,13 +150,15 @@ impl<'g> ClaimingConsumer<'g> {
         only_ids: bool,
     ) -> AutoClaimResult {
         let mut found = AutoClaimResult::default();
-        let (mut attempts, mut left, mut from) =
-            (count.saturating_mul(AUTOCLAIM_ATTEMPTS_PER_ENTRY), count, Some(start));
+        let mut attempts = count.saturating_mul(AUTOCLAIM_ATTEMPTS_PER_ENTRY);
+        let mut left = count;
+        let mut from = Some(start);
         loop {
             let next = from.and_then(|from| self.group.pending_from(from).next());
             found.next = next.map(|(id, _)| id);
             let Some((id, pending)) = next.filter(|_| attempts > 0 && left > 0) else { return found };
-            let (idle_ms, deliveries) = (self.now_ms.saturating_sub(pending.delivered_ms), pending.deliveries);
+            let idle_ms = self.now_ms.saturating_sub(pending.delivered_ms);
+            let deliveries = pending.deliveries;
             (attempts, from) = (attempts - 1, id.next());
             if log.get(id).is_none() {
                 self.remove_from_pending(id);
@@ -180,7 +186,9 @@ struct AutoClaimResult {
 /// The options of XAUTOCLAIM: the largest number of entries, and whether only their ids are returned.
 fn parse_xautoclaim_options(args: &Args<'_>) -> Result<(usize, bool), CommandError> {
     const COUNT_MAX: usize = i64::MAX as usize / size_of::<Id>();
-    let (mut count, mut only_ids, mut at) = (100, false, 6);
+    let mut count = 100;
+    let mut only_ids = false;
+    let mut at = 6;
     while at < args.len() {
         if args.is(at, "count") && at + 1 < args.len() {
             at += 1;

@@ -88,11 +88,13 @@ fn delete_each_id(
         return Ok(());
     };
     let pending = |stream: &Stream| stream.groups().map(|(_, group)| group.pending_len()).sum::<usize>();
-    let (len_before, pending_before) = (stream.log.len(), pending(stream));
+    let len_before = stream.log.len();
+    let pending_before = pending(stream);
     for id in ids {
         ctx.reply.integer(apply(stream, id, mode) as i64);
     }
-    let (has_removed, acknowledged) = (stream.log.len() < len_before, pending_before - pending(stream));
+    let has_removed = stream.log.len() < len_before;
+    let acknowledged = pending_before - pending(stream);
     ctx.ks.record_silent_changes(&key, acknowledged as u64);
     if has_removed {
         ctx.notify_changed(&key, EventClass::STREAM, "xdel");

@@ -36,7 +36,8 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.from(fields_at).map(<[u8]>::len).sum::<usize>() > ENTRY_LEN_MAX {
         return Err(CommandError::err("Elements are too large to be stored"));
     }
-    let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
+    let key = ctx.key(args, 1);
+    let now_ms = ctx.now_ms();
     if options.needs_stream && ctx.ks.stream_mut(&key)?.is_none() {
         ctx.reply.null();
         return Ok(());
@@ -76,7 +77,8 @@ pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.integer(0);
         return Ok(());
     };
-    let (trimmed, len) = (stream.log.trim(trim), stream.log.len());
+    let trimmed = stream.log.trim(trim);
+    let len = stream.log.len();
     if trimmed > 0 {
         ctx.notify_changed(&key, EventClass::STREAM, "xtrim");
         // Replicate an exact trim. An approximate one removes whole blocks of entries, whose boundaries may differ on a
@@ -100,8 +102,12 @@ struct AddOrTrimOptions {
 impl AddOrTrimOptions {
     /// Parses the options. `is_xadd` is set for XADD, where an id follows them.
     fn parse(args: &Args<'_>, is_xadd: bool, limits: &EncodingLimits) -> Result<Self, CommandError> {
-        let (mut keep, mut whole_nodes_only, mut limit) = (None, false, None);
-        let (mut needs_stream, mut id, mut at) = (false, RequestedId::Now, 2);
+        let mut keep = None;
+        let mut whole_nodes_only = false;
+        let mut limit = None;
+        let mut needs_stream = false;
+        let mut id = RequestedId::Now;
+        let mut at = 2;
         while at < args.len() {
             let has_value = at + 1 < args.len();
             if is_xadd && args.get(at) == b"*" {
@@ -178,7 +184,8 @@ pub(super) fn xlen(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 /// `XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]`
 pub(super) fn xsetid(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let last_id = stream::parse_id(args.get(2), 0)?;
-    let (mut added, mut max_removed_id) = (None, Id::MIN);
+    let mut added = None;
+    let mut max_removed_id = Id::MIN;
     for at in (3..args.len()).step_by(2) {
         if at + 1 < args.len() && args.is(at, "entriesadded") {
             let positive = u64::try_from(args.integer(at + 1)?);

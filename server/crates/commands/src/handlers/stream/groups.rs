@@ -48,7 +48,9 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Ok(());
     }
     let options = GroupOptions::parse(args, spec.name)?;
-    let (key, name, now_ms) = (ctx.key(args, 2), args.get(3), ctx.now_ms());
+    let key = ctx.key(args, 2);
+    let name = args.get(3);
+    let now_ms = ctx.now_ms();
     let Some(stream) = ctx.ks.stream_mut(&key)? else {
         return if options.makes_stream { create(ctx, args, &key, &options) } else { Err(missing_key_error()) };
     };
@@ -163,7 +165,8 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
         6..=9 => Some(PendingQuery::parse(args)?),
         _ => return Err(CommandError::Syntax),
     };
-    let (key, now_ms) = (ctx.key(args, 1), ctx.now_ms());
+    let key = ctx.key(args, 1);
+    let now_ms = ctx.now_ms();
     let stream = ctx.ks.read_stream(&key)?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
     let group = group.ok_or_else(|| no_key_or_group_error(key.bytes, args.get(2), ""))?;
@@ -215,7 +218,8 @@ struct PendingQuery<'a> {
 
 impl<'a> PendingQuery<'a> {
     fn parse(args: &Args<'a>) -> Result<Self, CommandError> {
-        let (mut min_idle_ms, mut at) = (0, 3);
+        let mut min_idle_ms = 0;
+        let mut at = 3;
         if args.is(3, "idle") {
             min_idle_ms = u64::try_from(args.integer(4)?).unwrap_or(0);
             if args.len() < 8 {

@@ -32,7 +32,8 @@ pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         );
         return Ok(());
     }
-    let (key, now_ms) = (ctx.key(args, 2), ctx.now_ms());
+    let key = ctx.key(args, 2);
+    let now_ms = ctx.now_ms();
     let stream = ctx.ks.read_stream(&key)?.ok_or(CommandError::NoSuchKey)?;
     let reply = &mut ctx.reply;
     match spec.name {

@@ -49,13 +49,15 @@ fn note_metadata_change(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, event: &str) {
 
 /// The error for a missing consumer group. `behind` is appended to the text.
 fn no_key_or_group_error(key: &[u8], group: &[u8], behind: &str) -> CommandError {
-    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    let key = String::from_utf8_lossy(key);
+    let group = String::from_utf8_lossy(group);
     CommandError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{behind}").into())
 }
 
 /// The error for a missing consumer group, as XGROUP and XINFO word it.
 fn no_such_group_error(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    let key = String::from_utf8_lossy(key);
+    let group = String::from_utf8_lossy(group);
     CommandError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }
 

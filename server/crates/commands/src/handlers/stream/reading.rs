@@ -151,7 +151,8 @@ impl<'a> ReadRequest<'a> {
             no_ack: false,
             keys: 0..0,
         };
-        let (mut has_group, mut at) = (false, 1);
+        let mut has_group = false;
+        let mut at = 1;
         while at < args.len() && request.keys.is_empty() {
             let behind = args.len() - at - 1;
             if args.is(at, "block") && behind > 0 {

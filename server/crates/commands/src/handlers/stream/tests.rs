@@ -207,7 +207,8 @@ fn replica_has_the_same_streams_after_any_commands() {
         Harness::new(Settings { ttl_jitter_percent: 0, debug_command: DebugCommandAccess::Yes, ..Settings::default() })
     };
     for seed in 0..20 {
-        let (mut node, mut copy) = (harness(), harness());
+        let mut node = harness();
+        let mut copy = harness();
         let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..300 {
             for line in [

@@ -86,7 +86,8 @@ pub(super) fn incrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
 pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (options, increment) = parse_increx(args)?;
     let expiry = options.expiry(ctx)?;
-    let (key, is_float) = (ctx.key(args, 1), matches!(increment, Number::Float(_)));
+    let key = ctx.key(args, 1);
+    let is_float = matches!(increment, Number::Float(_));
     let old = peek_string(ctx.ks, &key)?.map(|old| Number::parse(&old.joined(), is_float)).transpose()?;
     let zero = if is_float { Number::Float(LongDouble::ZERO) } else { Number::Integer(0) };
     let sum = match (options.condition, old) {
@@ -113,7 +114,9 @@ pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 }
 
 fn parse_increx<'a>(args: &Args<'a>) -> Result<(SetOptions<'a>, Number), CommandError> {
-    let (mut options, mut increment, mut at) = (SetOptions::default(), None, 2);
+    let mut options = SetOptions::default();
+    let mut increment = None;
+    let mut at = 2;
     while at < args.len() {
         let operand = (at + 1 < args.len()).then(|| args.get(at + 1));
         let is_float = args.is(at, "byfloat");

@@ -48,11 +48,13 @@ impl Options {
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]`
 pub(super) fn lcs(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (first, second) = (ctx.key(args, 1), ctx.key(args, 2));
+    let first = ctx.key(args, 1);
+    let second = ctx.key(args, 2);
     let (Ok(a), Ok(b)) = (ctx.ks.read_bytes(&first), ctx.ks.read_bytes(&second)) else {
         return Err(CommandError::coded("ERR The specified keys must contain string values"));
     };
-    let (a, b) = (a.unwrap_or_default(), b.unwrap_or_default());
+    let a = a.unwrap_or_default();
+    let b = b.unwrap_or_default();
     let options = Options::parse(args)?;
     let table_bytes_max = ctx.settings.bulk_len_max as u64;
     if options.len {

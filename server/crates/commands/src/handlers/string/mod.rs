@@ -167,7 +167,8 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// `GETRANGE key start end`
 fn getrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (start, end) = (args.integer(2)?, args.integer(3)?);
+    let start = args.integer(2)?;
+    let end = args.integer(3)?;
     let key = ctx.key(args, 1);
     let value = ctx.ks.read_string(&key)?.unwrap_or_default();
     let part = match byte_range::resolve(start, end, value.len()) {

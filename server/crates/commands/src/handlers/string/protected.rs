@@ -137,7 +137,8 @@ pub(crate) fn store_with_shield_ttl(
     put_argument_as_string(ctx, key, args, index, ttl);
     ctx.ks.set_marks(key, marks);
     ctx.notify_changed(key, EventClass::STRING, "set");
-    let (mut deadline, mut bits) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let mut deadline = itoa::Buffer::new();
+    let mut bits = itoa::Buffer::new();
     let mut effect: Vec<&[u8]> = vec![b"SET", key.bytes, args.get(index)];
     match ttl {
         Ttl::Clear => {}

@@ -205,7 +205,8 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
     if !ctx.ks.records_effects() {
         return;
     }
-    let (value, mut deadline) = (args.get(index), itoa::Buffer::new());
+    let value = args.get(index);
+    let mut deadline = itoa::Buffer::new();
     match ttl {
         Ttl::Clear => ctx.ks.record_effect(key, &[b"SET", key.bytes, value]),
         Ttl::Keep => ctx.ks.record_effect(key, &[b"SET", key.bytes, value, b"KEEPTTL"]),

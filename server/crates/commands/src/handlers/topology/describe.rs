@@ -27,7 +27,9 @@ fn cluster_info_fields(status: &ClusterStatus, gossip: &GossipStats) -> Vec<(&'s
     let owned_in = |state: MemberState| -> u32 {
         status.members.iter().filter(|member| member.state == state).map(|member| member.slots_owned).sum()
     };
-    let (served, suspect, dead) = (status.slots_served(), owned_in(MemberState::Suspect), owned_in(MemberState::Dead));
+    let served = status.slots_served();
+    let suspect = owned_in(MemberState::Suspect);
+    let dead = owned_in(MemberState::Dead);
     let state = if served == u32::from(SLOTS) && !status.is_searching_for_cluster() { "ok" } else { "fail" };
     let size = status.members.iter().filter(|member| member.slots_owned > 0).count();
     let moving = &status.rebalancing;
@@ -163,7 +165,8 @@ mod tests {
     #[test]
     fn ids_have_40_digits() {
         let mut harness = Harness::on_redirect_port();
-        let (id, shard) = (harness.run("CLUSTER MYID"), harness.run("CLUSTER MYSHARDID"));
+        let id = harness.run("CLUSTER MYID");
+        let shard = harness.run("CLUSTER MYSHARDID");
         assert!(id.starts_with("$40|") && shard.starts_with("$40|") && id != shard, "{id} {shard}");
     }
 

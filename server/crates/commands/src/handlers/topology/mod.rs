@@ -196,7 +196,8 @@ fn unsupported_subcommand_hint(name: &str) -> Option<&'static str> {
 /// `RONDACHE FORGET [FORCE] member [member …]`: forgets dead members, and replies with their number. One name or
 /// address may match several members.
 fn forget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (status, mut ids) = (ctx.node.cluster.status(ctx.settings), Vec::new());
+    let status = ctx.node.cluster.status(ctx.settings);
+    let mut ids = Vec::new();
     let is_forced = args.len() > 3 && args.get(2).eq_ignore_ascii_case(b"force");
     for name in args.from(2 + usize::from(is_forced)).map(String::from_utf8_lossy) {
         let is_named = |member: &&MemberStatus| {

@@ -50,7 +50,8 @@ pub(super) fn slot_stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
 
 fn parse_slot_range(args: &Args<'_>) -> Result<(u16, u16), CommandError> {
     let slot = |index| parse_slot(args, index, INVALID_SLOT_ERROR).map_err(|_| CommandError::err(INVALID_SLOT_ERROR));
-    let (first, last) = (slot(3)?, slot(4)?);
+    let first = slot(3)?;
+    let last = slot(4)?;
     if first > last {
         return Err(CommandError::err(format_args!(
             "Start slot number {first} is greater than end slot number {last}"
@@ -69,7 +70,8 @@ impl OrderByOptions {
         if !args.is(3, "key-count") {
             return Err(CommandError::err("Unrecognized sort metric for ORDERBY."));
         }
-        let (mut limit, mut is_ascending) = (None, None);
+        let mut limit = None;
+        let mut is_ascending = None;
         let mut at = 4;
         while at < args.len() {
             if args.is(at, "limit") && at + 1 < args.len() && limit.is_none() {

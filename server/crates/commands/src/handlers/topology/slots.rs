@@ -210,7 +210,8 @@ pub(super) fn replicas(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
 /// that replica's owner.
 fn replica_lines(ctx: &Ctx<'_, '_>, status: &ClusterStatus) -> Vec<(u16, String)> {
     let describe = |(place, owner): (u16, u16)| {
-        let (member, master) = (status.member(place)?, status.member(owner)?);
+        let member = status.member(place)?;
+        let master = status.member(owner)?;
         let addr = replica_port_addr(ctx, status, place, member);
         let is_myself = place == status.myself && ctx.session.caller.is_on_replica_port();
         let role = NodeRole { id: &replicas::replica_port_id(member), addr, master: Some(&master.id), is_myself };

@@ -188,7 +188,8 @@ pub(super) fn add_members<'m>(
     entries: impl Iterator<Item = (f64, &'m [u8])>,
 ) -> CommandResult {
     let limits = &ctx.settings.encoding;
-    let (mut added, mut updated) = (0, 0);
+    let mut added = 0;
+    let mut updated = 0;
     if let Some(mut set) = zset_to_add_to(ctx.ks, key, options)? {
         for (score, member) in entries {
             let outcome =
@@ -458,7 +459,8 @@ pub(super) fn store_zset_result(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet,
 fn record_result_as_effects(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
     ctx.ks.record_effect(key, &[b"DEL", key.bytes]);
     // Replicate the members in storage order, so that a ZSCAN cursor means the same on a replica.
-    let (mut chunk, mut left) = (Vec::new(), set.len());
+    let mut chunk = Vec::new();
+    let mut left = set.len();
     set.iter_stored_from(0).for_each(|(member, score)| {
         chunk.push((double_text(score), member.to_vec()));
         left -= 1;

@@ -35,7 +35,8 @@ enum Bounds<'a> {
 impl<'a> Bounds<'a> {
     /// Parses the range's lower and upper bound from the arguments at `min_at` and `max_at`.
     fn parse(by: RangeKind, args: &Args<'a>, min_at: usize, max_at: usize) -> Result<Self, CommandError> {
-        let (min, max) = (args.get(min_at), args.get(max_at));
+        let min = args.get(min_at);
+        let max = args.get(max_at);
         match by {
             RangeKind::Rank => Ok(Self::Ranks { start: args.integer(min_at)?, stop: args.integer(max_at)? }),
             RangeKind::Score => ScoreRange::parse(min, max)
@@ -67,7 +68,8 @@ fn resolve_index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
         let from_front = if position < 0 { position.saturating_add(len_signed) } else { position };
         usize::try_from(from_front.saturating_add(offset)).unwrap_or(0).min(len)
     };
-    let (start, end) = (clamp(start, 0), clamp(stop, 1));
+    let start = clamp(start, 0);
+    let end = clamp(stop, 1);
     start..end.max(start)
 }
 
@@ -99,7 +101,9 @@ impl RangeCommandSyntax {
     }
 
     fn parse<'a>(mut self, args: &Args<'a>) -> Result<RangeQuery<'a>, CommandError> {
-        let (mut with_scores, mut offset, mut count) = (false, 0, -1);
+        let mut with_scores = false;
+        let mut offset = 0;
+        let mut count = -1;
         let mut at = self.source_at + 3;
         while at < args.len() {
             if self.may_have_scores && args.is(at, "withscores") {
@@ -118,7 +122,8 @@ impl RangeCommandSyntax {
             }
             at += 1;
         }
-        let (by, reverse) = (self.by.unwrap_or(RangeKind::Rank), self.reverse.unwrap_or(false));
+        let by = self.by.unwrap_or(RangeKind::Rank);
+        let reverse = self.reverse.unwrap_or(false);
         if count != -1 && by == RangeKind::Rank {
             return Err(CommandError::coded(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -199,7 +204,8 @@ fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: RangeCommandSyntax)
 
 /// `ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]`
 pub(super) fn zrangestore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (destination, source) = (ctx.key(args, 1), ctx.key(args, 2));
+    let destination = ctx.key(args, 1);
+    let source = ctx.key(args, 2);
     let query = RangeCommandSyntax { source_at: 2, by: None, reverse: None, may_have_scores: false }.parse(args)?;
     let limits = &ctx.settings.encoding;
     let mut stored = ZSet::new();

@@ -56,11 +56,13 @@ fn stored_result_records_effects_on_the_destination_only() {
 fn replica_has_the_same_sets_as_its_owner() {
     let seed = fastrand::u64(..);
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (mut owner, mut copy) =
-        (Harness::without_ttl_jitter().with_seed(seed), Harness::without_ttl_jitter().with_seed(seed.wrapping_add(1)));
+    let mut owner = Harness::without_ttl_jitter().with_seed(seed);
+    let mut copy = Harness::without_ttl_jitter().with_seed(seed.wrapping_add(1));
     for _ in 0..3000 {
-        let (key, other) = (rng.u8(..4), rng.u8(..4));
-        let (member, score) = (rng.u8(..40), f64::from(rng.i8(..)) / 3.0);
+        let key = rng.u8(..4);
+        let other = rng.u8(..4);
+        let member = rng.u8(..40);
+        let score = f64::from(rng.i8(..)) / 3.0;
         let line = match rng.u8(..12) {
             0..3 => format!("ZADD k{key} {score} m{member}"),
             3 => format!("ZADD k{key} GT CH {score} m{member} {score} n{member}"),

@@ -204,7 +204,8 @@ impl Tracking {
     }
 
     fn invalidate_local_clients(&self, change: ChangeSource, key: &[u8]) {
-        let (limit, origin) = (self.live.pubsub_output_limit(), change.origin);
+        let limit = self.live.pubsub_output_limit();
+        let origin = change.origin;
         self.broadcast.record_change(key, change, &limit);
 
         let readers = if change.is_local { self.table.remove(key) } else { self.table.remove_or_keep_once(key) };

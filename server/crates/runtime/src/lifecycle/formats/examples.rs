@@ -13,7 +13,9 @@ const GENERATED_VALUE_COUNT: usize = 2000;
 /// Example values that together contain all enum variants nested in `T`. Each comes with the names of the variants that
 /// no earlier example contains. The first also gets the name "", which stands for the type itself.
 pub(super) fn examples_covering_all_variants<T: DeserializeOwned>() -> Vec<(T, BTreeSet<String>)> {
-    let (mut source, mut seen, mut examples) = (ExampleDeserializer::default(), BTreeSet::new(), Vec::new());
+    let mut source = ExampleDeserializer::default();
+    let mut seen = BTreeSet::new();
+    let mut examples = Vec::new();
     for _ in 0..GENERATED_VALUE_COUNT {
         (source.number, source.used) = (0, BTreeSet::from([String::new()]));
         let value = T::deserialize(&mut source).expect("any values fit");

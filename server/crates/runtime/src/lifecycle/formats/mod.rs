@@ -149,14 +149,16 @@ fn add_digests(lines: &mut ExamplesByFormat, node: &mut Harness) {
     lines.insert("digest of a key".to_owned(), format!("{} {}", key.hash, key.slot));
     lines.insert("digest of a user".to_owned(), User::new("u", false).id().to_string());
     let [owner, replica, learner] = [1, 2, 3].map(|id| Identity { generation: 4, id: NodeId(id) });
-    let (mut table, claim) = (SlotTable::new(SLOTS), Claim { firm: 5, provisional: 6, is_empty: true });
+    let mut table = SlotTable::new(SLOTS);
+    let claim = Claim { firm: 5, provisional: 6, is_empty: true };
     table.merge(&Row { replicas: vec![replica], learners: vec![learner], ..Row::first(7000, owner, claim) });
     let range = table.digests().iter().enumerate().find(|(_, digest)| **digest != 0);
     lines.insert("digest of a slot table".to_owned(), format!("{} {range:?}", table.digests().len()));
     add_hex_example(lines, "digest of secrets", |out| {
         out.extend(ClusterKey::new("n", "s").derive_combined_key(&[1; 32]))
     });
-    let (mut settings, mut catalog) = (Settings::default(), Catalog::new(NodeId(1), &Settings::default(), 0));
+    let mut settings = Settings::default();
+    let mut catalog = Catalog::new(NodeId(1), &Settings::default(), 0);
     for (name, value) in GOLDEN_SETTINGS {
         parameters::lookup(name).unwrap().set(&mut settings, value).unwrap();
     }
@@ -174,10 +176,8 @@ fn add_hex_example(lines: &mut ExamplesByFormat, name: &str, write: impl FnOnce(
 }
 
 fn add_replication_examples(lines: &mut ExamplesByFormat) {
-    let (at, write) = (
-        SlotPosition { epoch: 1, seq: 2 },
-        WriteWithReply { id: WriteId { origin: 3, number: 4 }, reply: Some(b":5\r\n") },
-    );
+    let at = SlotPosition { epoch: 1, seq: 2 };
+    let write = WriteWithReply { id: WriteId { origin: 3, number: 4 }, reply: Some(b":5\r\n") };
     assert_eq!(stream::split_frame(b"\x01\0\0\0\0\0\0\0r"), Ok((1, &b"r"[..])));
     let head = EffectHead { slot: 6, at, db: 7, now_ms: 8, write: Some(write) };
     add_hex_example(lines, "record effect", |out| stream::put_effect_words(out, &head, &[b"DEL", b"k"]));
@@ -221,7 +221,12 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
         for number in 0..9 {
             let [is_resp3, no_touch, is_retry, is_unit, is_watched, reads_replica, is_tracked] =
                 std::array::from_fn(|flag| flag as u64 == number);
-            let (db, age_ms, client, reader, patience, user) = (3, 4, number % 2, 5, LoadWaitMode::Retries, number % 3);
+            let db = 3;
+            let age_ms = 4;
+            let client = number % 2;
+            let reader = 5;
+            let patience = LoadWaitMode::Retries;
+            let user = number % 3;
             let request_options = RequestOptions {
                 db,
                 is_resp3,

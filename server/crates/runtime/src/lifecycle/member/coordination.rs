@@ -128,7 +128,8 @@ impl Coordination {
         me: &MemberInfo,
         joined: Option<(JoinedCluster, Arc<View>)>,
     ) -> Self {
-        let (node, settings) = (replication.node.clone(), replication.node.settings.load());
+        let node = replication.node.clone();
+        let settings = replication.node.settings.load();
         let settings = Settings {
             slots,
             shards: rondache_store::SHARDS as u16,
@@ -243,8 +244,10 @@ impl Coordination {
         let now_ms = clock::since(self.started).as_millis() as u64;
         let mut out = Vec::new();
         let io = &mut Io { now_ms, storage: &mut self.storage, out: &mut out };
-        let (guard, boot_ms) = (&self.node.cluster.guard, clock::boot_ms());
-        let (gap_end_ms, is_long) = (guard.gap_end_ms(boot_ms), guard.take_long_gap(boot_ms));
+        let guard = &self.node.cluster.guard;
+        let boot_ms = clock::boot_ms();
+        let gap_end_ms = guard.gap_end_ms(boot_ms);
+        let is_long = guard.take_long_gap(boot_ms);
         if gap_end_ms > self.gap_end_ms || is_long {
             self.gap_end_ms = gap_end_ms.max(self.gap_end_ms);
             self.node.memory.grant_rebalance_bonus();
@@ -418,7 +421,8 @@ impl Coordination {
 
     fn apply_settings(&mut self) {
         let settings = self.node.settings.load();
-        let (replicas, policy) = (settings.cluster.replicas, partition_policy_of(&settings));
+        let replicas = settings.cluster.replicas;
+        let policy = partition_policy_of(&settings);
         let write_acks = settings.cluster.write_acks;
         self.with_coordinator(|coordinator, io| {
             coordinator.set_replicas_per_slot(io.now_ms, replicas);
@@ -512,7 +516,8 @@ impl Coordination {
 
     /// Lets this node run every command again, once all other members have left.
     fn notice_last_member(&self) {
-        let (cluster, routing) = (&self.node.cluster, &self.node.cluster.routing);
+        let cluster = &self.node.cluster;
+        let routing = &self.node.cluster.routing;
         let have_left = || self.view.quorum_population() == 1 && !routing.peers().is_empty();
         if !routing.is_alone()
             && have_left()
@@ -538,12 +543,14 @@ impl Coordination {
 
     /// Announces whether this node is slow. Withdraws it if it is too slow, and the others can do without it.
     fn withdraw_if_slow(&mut self) {
-        let (node, pace) = (&self.node, self.node.progress.pace());
+        let node = &self.node;
+        let pace = self.node.progress.pace();
         let is_slow = pace != Pace::Normal;
         if std::mem::replace(&mut self.is_slow, is_slow) != is_slow {
             self.outputs.push(Output::Change(Box::new(move |me| me.is_slow = is_slow)));
         }
-        let (me, table) = (node.cluster.identity, self.coordinator.table());
+        let me = node.cluster.identity;
+        let table = self.coordinator.table();
         if pace == Pace::TooSlow
             && fitness::may_withdraw(me, &self.view, table, node.settings.load().cluster.write_acks)
         {
@@ -562,7 +569,8 @@ impl Coordination {
 /// Logs the members that have died or are back, and the loss or return of the quorum.
 fn log_membership_changes(before: &View, view: &View, me: Identity) {
     for (Member { info, .. }, standing) in view.standings().filter(|(member, _)| member.info.identity != me) {
-        let (member, address) = (&info.name, info.addrs.client);
+        let member = &info.name;
+        let address = info.addrs.client;
         match (before.is_alive(&info.identity), standing) {
             (true, Standing::Missing) => tracing::warn!(member, %address, "a member is dead, frozen or cut off"),
             (true, Standing::Ended) => tracing::warn!(member, %address, "a member's process has ended"),
@@ -575,7 +583,8 @@ fn log_membership_changes(before: &View, view: &View, me: Identity) {
             tracing::warn!(member = info.name, "a dead member is forgotten: no slot waits for it any more");
         }
     }
-    let (live, members) = (view.live().count(), view.quorum_population());
+    let live = view.live().count();
+    let members = view.quorum_population();
     match (before.has_quorum() || before.members.is_empty(), view.has_quorum()) {
         (true, false) => tracing::warn!(live, members, "this node has no quorum; see 'rondache status'"),
         (false, true) => tracing::info!(live, members, "this node has a quorum again"),

@@ -61,7 +61,8 @@ impl Coordination {
         if self.departure.is_some() || !self.node.cluster.control.is_leaving() || awaits_proof() {
             return;
         }
-        let (held, began) = (self.coordinator.count_slots_blocking_leave(), clock::instant());
+        let held = self.coordinator.count_slots_blocking_leave();
+        let began = clock::instant();
         let stops_all = self.node.cluster.control.stops_all();
         if stops_all {
             self.broadcast(RestartMessage::Stop);
@@ -92,7 +93,8 @@ impl Coordination {
         let goes_on = !self.node.shutdown.is_cancelled() && !self.must_finish_restart();
         // Return early unless the node is leaving, because `count_slots_blocking_leave` scans every slot.
         let Some(departure) = self.departure.as_mut().filter(|_| goes_on) else { return };
-        let (me, held) = (self.node.cluster.identity, self.coordinator.count_slots_blocking_leave());
+        let me = self.node.cluster.identity;
+        let held = self.coordinator.count_slots_blocking_leave();
         let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;
         let stayed: Vec<_> =
             self.view.live().filter(|member| stays(member)).map(|member| NodeRun::of(&member.info)).collect();

@@ -19,7 +19,8 @@ pub(super) struct LaggingMembers(BTreeSet<Identity>);
 impl LaggingMembers {
     /// Returns the members that lag behind the owner `me` now. Call it after each check of the replicas.
     pub(super) fn check(&mut self, me: Identity, replication: &Replication, coordinator: &Coordinator) -> NodeFilter {
-        let (table, replicas) = (coordinator.table(), coordinator.achievable_replica_count());
+        let table = coordinator.table();
+        let replicas = coordinator.achievable_replica_count();
         self.0.retain(|member| {
             let mut own = (0..table.slots()).filter_map(|slot| table.row(slot)).filter(|row| row.owner == me);
             replication.unreachable_peers().contains(member)
@@ -36,7 +37,8 @@ pub(super) struct FullSize(Option<usize>);
 
 impl FullSize {
     pub(super) fn note_view(&mut self, view: &View) {
-        let (population, alive) = (view.quorum_population(), view.live().filter(|it| it.health == Health::Alive));
+        let population = view.quorum_population();
+        let alive = view.live().filter(|it| it.health == Health::Alive);
         if alive.count() == population || self.0.is_none() {
             self.0 = Some(population);
         }
@@ -45,7 +47,8 @@ impl FullSize {
     /// A dead member to forget, if the cluster has grown since, has a quorum, and has repaired the slots. All members
     /// choose the same one.
     pub(super) fn replaced_member<'v>(&self, view: &'v View, coordinator: &Coordinator) -> Option<&'v MemberInfo> {
-        let (table, replicas) = (coordinator.table(), coordinator.achievable_replica_count());
+        let table = coordinator.table();
+        let replicas = coordinator.achievable_replica_count();
         let is_repaired = |slot| {
             table
                 .row(slot)

@@ -68,7 +68,8 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
                     into = %winner.facts.id,
                     "this node's cluster merges into another: the node drops its keys, and starts again"
                 );
-                let (me, view) = (node.cluster.identity, net.view());
+                let me = node.cluster.identity;
+                let view = net.view();
                 let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
                 net.links.send_all(others, &Control::Yield(Box::new(winner.clone())));
                 sleep(MERGE_MESSAGE_DELAY).await;
@@ -82,7 +83,8 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
 /// Deletes the outdated keys in the slots that this node owns, and returns those slots. If it deletes any key, it
 /// invalidates all client-side caches.
 fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
-    let (mut slots, mut keys) = (Vec::new(), 0);
+    let mut slots = Vec::new();
+    let mut keys = 0;
     for (slot, changes) in outdated.slots.iter().filter(|(slot, _)| *slot < SLOTS) {
         node.store.with_slot_control(*slot, |control| {
             if control.role() == Role::Owner {
@@ -184,7 +186,8 @@ async fn send_changes_to_winner(
                 };
                 let slots: Vec<_> =
                     left[at..].iter().take(SLOTS_PER_MESSAGE_MAX).take_while(has_room).cloned().collect();
-                let (end, len) = (at + slots.len(), left.len());
+                let end = at + slots.len();
+                let len = left.len();
                 let answer = ask(Question::Outdate(OutdatedKeys { hash_seed, slots })).await;
                 let Ok((_, Answer::Outdated(done))) = answer else { break };
                 left.retain(|(slot, _)| !done.contains(slot));

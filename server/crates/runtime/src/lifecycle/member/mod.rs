@@ -102,7 +102,8 @@ fn member_address_check(node: &Arc<Node>) -> AddressCheck {
 /// Updates the secrets and the cluster version for node connections whenever the settings change.
 fn keep_credentials_updated(node: &Node, net: &ClusterNet) {
     // A weak reference avoids a cycle, because the credentials hold the node.
-    let (credentials, links) = (Arc::downgrade(&net.credentials), net.links.clone());
+    let credentials = Arc::downgrade(&net.credentials);
+    let links = net.links.clone();
     node.settings.on_change(move |settings| {
         let cluster = &settings.cluster;
         links.set_version(cluster.version);
@@ -149,7 +150,8 @@ pub(crate) fn start(
     let dir_id = file.as_ref().map(|_| saved.as_ref().and_then(|saved| saved.dir_id).unwrap_or(fastrand::u64(..)));
     let me = member_info(node, dir_id);
     saved.iter().for_each(|it| node.cluster.problems.obstacles.restore(&it.obstacles, it.facts.whole_databases));
-    let (catalog, whole_databases) = (node.cluster.catalog.clone(), settings.cluster.whole_databases);
+    let catalog = node.cluster.catalog.clone();
+    let whole_databases = settings.cluster.whole_databases;
     let nodes_expected = Some(settings.cluster.nodes_expected).filter(|_| !is_new);
     catalog.add_missed_stop(&last_run_files.missed_stop);
     let started = cluster_thread::start(Options {
@@ -172,7 +174,8 @@ pub(crate) fn start(
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
     if let Some(ClusterFile { path, before }) = file {
-        let (name, problems) = (settings.cluster.name.clone(), node.cluster.problems.clone());
+        let name = settings.cluster.name.clone();
+        let problems = node.cluster.problems.clone();
         started.runtime.spawn(saved::keep_file_updated(started.net.clone(), me.clone(), name, path, before, problems));
     }
     started.runtime.spawn(threads::run_freeze_guard_heartbeat(node.clone()));

@@ -119,7 +119,8 @@ impl Coordination {
     /// soon as any member serves clients, so the next start could not use it. To keep the keys, the node must then
     /// finish loading them, and save a new snapshot.
     pub(super) fn must_finish_restart(&self) -> bool {
-        let (restart, snapshots) = (&self.restart, &self.node.snapshots);
+        let restart = &self.restart;
+        let snapshots = &self.node.snapshots;
         let has_keys = restart.last_run_files.snapshot.is_some() || restart.loading.is_some() || restart.has_loaded;
         // Assume that another live member has begun to serve, unless the cluster still waits for missing members.
         let may_have_begun = self.view.live().count() > 1 && !snapshots.awaits_members() && !snapshots.lacks_nodes();
@@ -178,15 +179,17 @@ impl Coordination {
     /// Begins to load the unowned slots that this node's snapshot provides. If there are none, claims this node's share
     /// of the slots that are in no snapshot.
     fn load_or_claim_own_slots(&mut self) {
-        let (me, table, sources) =
-            (self.node.cluster.identity, self.coordinator.table(), RestoreSources::of(&self.restart.offers));
+        let me = self.node.cluster.identity;
+        let table = self.coordinator.table();
+        let sources = RestoreSources::of(&self.restart.offers);
         let last_run_files = &mut self.restart.last_run_files;
         let has_all = last_run_files.has_standalone_dump_to_load();
         let share = |has_keys: bool| {
             let is_mine = |slot| if has_all { has_keys } else { sources.claimant(slot) == Some((me, has_keys)) };
             SlotBits::from_predicate(|slot| slot < table.slots() && table.owner(slot).is_none() && is_mine(slot))
         };
-        let (filled, empty) = (share(true), share(false));
+        let filled = share(true);
+        let empty = share(false);
         let Some(found) = last_run_files.snapshot.take_if(|_| filled.iter().next().is_some()) else {
             return self.claim_vacant_slots(
                 &SlotBits::from_predicate(|slot| filled.contains(slot) || empty.contains(slot)),
@@ -195,7 +198,9 @@ impl Coordination {
         };
         self.restart.has_loaded = found.load_scope() == LoadScope::Once;
         self.node.snapshots.publish_is_loading(true);
-        let (node, slots, (done, outcome)) = (self.node.clone(), filled.clone(), oneshot::channel());
+        let node = self.node.clone();
+        let slots = filled.clone();
+        let (done, outcome) = oneshot::channel();
         self.outputs
             .push(Output::Job(Box::new(move || _ = done.send(load_slots_from_snapshot(&node, &found, &slots)))));
         self.restart.loading = Some((filled, outcome));
@@ -218,7 +223,8 @@ impl Coordination {
     /// Makes this node the owner of each slot in `slots` that has no owner, and begins to serve. Reports unusable
     /// snapshots and slots that start empty as data loss. `has_keys`: the slots were loaded from a snapshot.
     fn claim_vacant_slots(&mut self, slots: &SlotBits, has_keys: bool) {
-        let (count, last_run_files) = (slots.iter().count() as u64, &mut self.restart.last_run_files);
+        let count = slots.iter().count() as u64;
+        let last_run_files = &mut self.restart.last_run_files;
         let problems = self.node.cluster.problems.clone();
         for refusal in last_run_files.refusals.drain(..) {
             problems.raise_loss(DataLossKind::RefusedSnapshots, 1, &refusal, REFUSED_SNAPSHOT_HINT);
@@ -290,7 +296,8 @@ impl Coordination {
     /// Returns a job that records in the `.run` file that this node serves. `None` if the file is up to date, the node
     /// does not serve, or an earlier job still runs (a disk may hang).
     fn run_file_update_job(&mut self) -> Option<impl FnOnce() + Send + use<>> {
-        let (node, is_cut_off) = (self.node.clone(), !self.view.has_quorum());
+        let node = self.node.clone();
+        let is_cut_off = !self.view.has_quorum();
         let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };
         let mut recorded = self.restart.recorded.clone().try_lock_owned().ok()?;
         let serves = !node.snapshots.is_restarting() && !self.stop.has_stopped_serving();
@@ -342,7 +349,8 @@ impl Coordination {
     fn discard_snapshot_if_outdated(&mut self, awaits_members: bool) {
         let Restart { last_run_files, offers, is_vacant, .. } = &mut self.restart;
         let Some(found) = last_run_files.snapshot.take() else { return };
-        let (offers, is_vacant) = (&Vec::from_iter(offers.values()), *is_vacant);
+        let offers = &Vec::from_iter(offers.values());
+        let is_vacant = *is_vacant;
         match judge_freshness(FreshnessEvidence::Saved {
             file: &found.file,
             cluster: last_run_files.cluster,
@@ -365,7 +373,8 @@ fn load_slots_from_snapshot(node: &Arc<Node>, found: &FoundSnapshot, slots: &Slo
     let Err(error) = loading::load(node, found, slots) else {
         if found.load_scope() == LoadScope::InPart {
             let whole = (0..DATABASES).filter_map(|db| node.store.database(db).whole_slot());
-            let (whole, all) = (whole.filter(|slot| slots.contains(*slot)).count(), slots.iter().count());
+            let whole = whole.filter(|slot| slots.contains(*slot)).count();
+            let all = slots.iter().count();
             let what = format!(
                 "{all} of 16384 slots began with only their whole databases and restore-prefixes, from {}, which may be old",
                 found.path.display()

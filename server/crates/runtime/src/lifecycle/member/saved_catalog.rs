@@ -139,7 +139,8 @@ impl CatalogFile {
         let cluster_version = cluster_version_in(changes.iter()).unwrap_or(version::FIRST_VERSION);
         let content = Content { cluster_version, configured, changes };
         if self.written.as_ref() != Some(&content) {
-            let (path, text) = (self.path.clone(), serde_json::to_string_pretty(&content)?);
+            let path = self.path.clone();
+            let text = serde_json::to_string_pretty(&content)?;
             // Write in another thread, because a slow disk must not delay expiry and eviction on this one.
             tokio::task::spawn_blocking(move || disk::replace_text_atomically(path.as_ref(), &text)).await??;
             self.written = Some(content);

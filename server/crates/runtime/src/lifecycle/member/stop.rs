@@ -86,7 +86,8 @@ impl Coordination {
     /// Advances the stop of the whole cluster if the current step is done or has timed out. Returns whether the node
     /// may end.
     pub(super) fn tick_stop(&mut self) -> bool {
-        let (me, now) = (self.node.cluster.identity, clock::instant());
+        let me = self.node.cluster.identity;
+        let now = clock::instant();
         let (step, began) = *self.stop.step.get_or_insert((Step::Settling, now));
         let others = || self.view.live().map(|member| member.info.identity).filter(|node| *node != me);
         let have_parked =

@@ -26,12 +26,14 @@ const RELAYED_CONNECTIONS_MAX: usize = 256;
 
 /// Passes the streams that arrive at the bus port to the workers.
 pub(super) fn incoming_stream_handler(replication: &Arc<Replication>, workers: &Workers) -> OnStream {
-    let (replication, workers) = (replication.clone(), workers.clone());
+    let replication = replication.clone();
+    let workers = workers.clone();
     let passed_on = Arc::new(Semaphore::new(RELAYED_CONNECTIONS_MAX));
     Arc::new(move |peer: Peer, stream: DetachedStream, credentials: &Arc<Credentials>| match peer.purpose {
         Purpose::Replicate { stream: number, session, .. } => {
             let receiving = receive(replication.clone(), peer.identity, (number, session), stream);
-            let (replication, workers) = (replication.clone(), workers.clone());
+            let replication = replication.clone();
+            let workers = workers.clone();
             tokio::spawn(async move {
                 replication.is_store_seeded.wait().await;
                 workers.spawn(usize::from(number), receiving).await;
@@ -64,7 +66,8 @@ async fn relay_connection(
     to: Identity,
     credentials: Arc<Credentials>,
 ) {
-    let (routing, shutdown) = (&replication.node.cluster.routing, replication.node.shutdown.clone());
+    let routing = &replication.node.cluster.routing;
+    let shutdown = replication.node.shutdown.clone();
     let member = routing.index_of(&to).and_then(|index| routing.peer(index)).filter(|peer| !peer.is_dead);
     let Some(member) = member else { return };
     let passing_on =
@@ -97,7 +100,8 @@ pub(super) async fn spawn_stream_senders(
 ) {
     while let Some(outgoing) = opened.recv().await {
         let turn = usize::from(outgoing.stream);
-        let (replication, credentials) = (replication.clone(), credentials.clone());
+        let replication = replication.clone();
+        let credentials = credentials.clone();
         workers
             .spawn(
                 turn,

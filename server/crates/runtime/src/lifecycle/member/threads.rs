@@ -30,7 +30,8 @@ impl Coordination {
         mut control: mpsc::Receiver<QueuedControl>,
         mut events: mpsc::UnboundedReceiver<(u16, Event)>,
     ) {
-        let (node, mut statuses) = (self.node.clone(), StatusPublisher::default());
+        let node = self.node.clone();
+        let mut statuses = StatusPublisher::default();
         if !self.has_entered {
             let joined = tokio::select! {
                 () = node.shutdown.cancelled() => return,

@@ -27,7 +27,8 @@ impl WholeDatabaseSizes {
     /// Updates the size estimates. Call it about once a second.
     pub(super) fn measure(&mut self, node: &Node) {
         let step = node.settings.load().maxmemory_bytes / REANNOUNCE_MAXMEMORY_DIVISOR;
-        let (deadline, mut rng) = (Instant::now() + LOCK_TIMEOUT, fastrand::Rng::new());
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let mut rng = fastrand::Rng::new();
         for (db, size) in self.0.iter_mut().enumerate().filter(|_| step > 0) {
             let Some(slot) = node.store.database(db).whole_slot() else { continue };
             let Some(shard) = node.store.lock_until(usize::from(slot) % SHARDS, deadline) else { continue };

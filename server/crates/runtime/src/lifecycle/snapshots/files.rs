@@ -99,7 +99,8 @@ pub(crate) fn stop_snapshot_path(settings: &Settings) -> Option<PathBuf> {
 /// over the files that a node with another port has left. `None`: the node keeps no files, or got no lock.
 pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
     settings.bus_addrs().first().filter(|addr| addr.port() != 0)?;
-    let (own, dir) = (node_file_path(settings, "cluster")?, File::open(&settings.dir).ok()?);
+    let own = node_file_path(settings, "cluster")?;
+    let dir = File::open(&settings.dir).ok()?;
     if !own.exists()
         && dir.try_lock().is_ok()
         && let Err(error) = adopt_previous_nodes_files(settings, &own)
@@ -250,7 +251,8 @@ impl LastRunFiles {
         if disk::exists(&dump) {
             let is_newer = |path: &PathBuf| is_alone && modified(path) > modified(&dump);
             if let Some(other) = snapshots_of_other_ports(settings).into_iter().find(is_newer) {
-                let (dump, other) = (dump.display(), other.display());
+                let dump = dump.display();
+                let other = other.display();
                 return Err(format!(
                     "{dump} may be outdated, because {other} is newer; start this node with its former port and \
                      flags, or 'touch {dump}' to load the older keys"
@@ -403,7 +405,8 @@ mod tests {
 
     #[test]
     fn run_is_recorded_on_a_full_disk() {
-        let (disk, mut settings) = (disk::simulated::MemoryDisk::default(), Settings::default());
+        let disk = disk::simulated::MemoryDisk::default();
+        let mut settings = Settings::default();
         disk::simulated::mount(Some(disk.clone()));
         settings.cluster.has_own_process = true;
         settings.cluster.configured.push("dir");
@@ -419,11 +422,13 @@ mod tests {
 
     #[test]
     fn members_that_stayed_are_expected_back_also_from_a_later_stop() {
-        let (dir, mut settings) = (tempfile::tempdir().unwrap(), Settings::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut settings = Settings::default();
         settings.dir = dir.path().display().to_string();
         settings.cluster.has_own_process = true;
         settings.cluster.configured.push("dir");
-        let (cluster, run) = (ClusterId(1), |dir_id| NodeRun { dir_id, generation: 10 });
+        let cluster = ClusterId(1);
+        let run = |dir_id| NodeRun { dir_id, generation: 10 };
         LastRun { cluster, run: run(1), is_cut_off: false, ended: Some((0, vec![run(2)])) }.write(&settings).unwrap();
         for (dir_id, generation, is_expected) in [(2, 10, true), (2, 11, true), (2, 9, false), (3, 10, false)] {
             let info = MemberInfo { dir_id: Some(dir_id), is_leaving: true, ..info(2, generation) };

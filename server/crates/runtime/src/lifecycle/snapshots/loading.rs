@@ -109,8 +109,11 @@ pub(super) fn has_no_keys(path: &Path) -> bool {
 /// Loads the keys of `slots`. Skips the rest of a slot if this node becomes its owner or replica meanwhile. After an
 /// error the caller must drop the keys that were loaded.
 pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Result<(), LoadError> {
-    let (settings, path, began) = (node.settings.load(), found.path.display(), Instant::now());
-    let (file, Metadata { len, modified_us }) = (disk::open(&found.path)?, disk::metadata(&found.path)?);
+    let settings = node.settings.load();
+    let path = found.path.display();
+    let began = Instant::now();
+    let file = disk::open(&found.path)?;
+    let Metadata { len, modified_us } = disk::metadata(&found.path)?;
     let age_s = clock::unix_us().saturating_sub(modified_us) / 1_000_000;
     tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
     node.snapshots.begin_file(len);
@@ -174,7 +177,8 @@ impl Read for ProgressReader<'_> {
         if self.node.shutdown.is_cancelled() {
             return Err(io::Error::other(LoadError::Ended));
         }
-        let (len, snapshots) = (self.file.read(buf)?, &self.node.snapshots);
+        let len = self.file.read(buf)?;
+        let snapshots = &self.node.snapshots;
         let loaded = snapshots.count_loaded(len as u64);
         if self.logged_at.elapsed() >= LOG_INTERVAL {
             self.logged_at = Instant::now();
@@ -253,7 +257,8 @@ impl Loader<'_> {
         deadline_ms: Option<u64>,
         value: RestoredValue<'_>,
     ) -> Result<(), LoadError> {
-        let (mut marks, now_ms) = (std::mem::replace(&mut self.marks, Marks::empty()), self.ks.now_ms());
+        let mut marks = std::mem::replace(&mut self.marks, Marks::empty());
+        let now_ms = self.ks.now_ms();
         self.ks.select_db(db);
         let key = self.ks.key(name);
         let is_named =

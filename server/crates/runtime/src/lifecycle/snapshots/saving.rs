@@ -71,7 +71,9 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Whether a save should start now: a command or a save point asks for one, and the node may save. If the last save
 /// failed, also keeps that failure in the node's list of problems.
 fn is_save_due(node: &Node) -> bool {
-    let (settings, changes, state) = (node.settings.load(), node.key_change_count(), node.snapshots.state());
+    let settings = node.settings.load();
+    let changes = node.key_change_count();
+    let state = node.snapshots.state();
     let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
     let is_reached =
         |&(seconds, count): &(u64, u64)| since_s >= seconds && changes.abs_diff(state.saved_changes) >= count;
@@ -90,7 +92,9 @@ fn is_save_due(node: &Node) -> bool {
 
 /// Writes `dump.rdb`. A member writes the slots that it owns.
 fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
-    let (snapshots, changes, began) = (&node.snapshots, node.key_change_count(), Instant::now());
+    let snapshots = &node.snapshots;
+    let changes = node.key_change_count();
+    let began = Instant::now();
     let _alone = snapshots.lock_snapshot_file();
     {
         let state = &mut *snapshots.state();
@@ -142,13 +146,15 @@ fn member_sharing_dump_path(node: &Node) -> Option<String> {
 /// # Errors
 /// The reason why its keys could not be saved.
 pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
-    let (settings, snapshots) = (node.settings.load(), &node.snapshots);
+    let settings = node.settings.load();
+    let snapshots = &node.snapshots;
     let Some((cluster, me, _)) = node.cluster.control.membership() else { return Ok(()) };
     if snapshots.is_restarting() || node.cluster.control.winner().is_some() {
         return Ok(());
     }
     let (saves, parting, has_own_process) = {
-        let (_idle, mut state) = (snapshots.lock_snapshot_file(), snapshots.state());
+        let _idle = snapshots.lock_snapshot_file();
+        let mut state = snapshots.state();
         // Skip the final save only if SHUTDOWN has just saved. An unchanged `key_change_count` alone is not enough,
         // because it does not count changes of function libraries.
         let is_recent = state.saves_at_end == Some(true)
@@ -214,7 +220,8 @@ fn shutdown_snapshot_header(node: &Node, cluster: ClusterId, stopped: &Stopped) 
         })
     };
     let held = SlotBits::from_predicate(|slot| owned.contains(slot) || is_in_sync(slot));
-    let (members, absent) = (stopped.members.clone(), stopped.absent.clone());
+    let members = stopped.members.clone();
+    let absent = stopped.absent.clone();
     SnapshotHeader { cluster, saved_ms: clock::unix_ms(), is_of_stop: true, members, absent, held, owned }
 }
 
@@ -226,7 +233,8 @@ fn temporary_path(settings: &Settings) -> PathBuf {
 
 /// Writes a snapshot to `path`. `is_last`: this is the final save of a stopped node. A shutdown aborts any other save.
 fn save(node: &Node, path: &Path, header: Option<&SnapshotHeader>, is_last: bool) -> Result<(), String> {
-    let (temporary, began) = (temporary_path(&node.settings.load()), Instant::now());
+    let temporary = temporary_path(&node.settings.load());
+    let began = Instant::now();
     let saved = disk::replace_atomically(path, &temporary, |file| write(node, file, header, is_last));
     let keys = saved.map_err(|error| format!("cannot save {}: {error}", path.display()))?;
     tracing::info!(keys, took_ms = began.elapsed().as_millis() as u64, "{} is saved", path.display());
@@ -244,7 +252,8 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         state.fixed = state.begun;
     }
     let mut writer = Writer::begin(file, snapshot.has_field_deadlines.then_some(format))?;
-    let (mut records, mut ahead) = (RecordBuffer::default(), RecordBuffer::default());
+    let mut records = RecordBuffer::default();
+    let mut ahead = RecordBuffer::default();
     records.push_aux("redis-ver", REDIS_VERSION.as_bytes());
     records.push_aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
     if let Some(header) = header {
@@ -259,7 +268,9 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         .for_each(|(db, keys)| records.push_db_size(db, *keys));
     let total = snapshot.sizes.iter().sum::<usize>() as u64;
     node.snapshots.expect_keys(total);
-    let (mut unsynced, mut logged_at, mut has_more) = (0, Instant::now(), true);
+    let mut unsynced = 0;
+    let mut logged_at = Instant::now();
+    let mut has_more = true;
     while has_more {
         let began = Instant::now();
         while has_more && records.bytes_len() < WRITE_LEN {

@@ -48,7 +48,8 @@ impl Connection {
     /// `false` if the connection must be closed, because it was allowed to exceed the memory budget and sends too
     /// slowly.
     pub(super) async fn wait_for_read_budget(&mut self) -> bool {
-        let ((received, missing), memory) = (self.received_and_missing_bytes(), &self.node.memory);
+        let (received, missing) = self.received_and_missing_bytes();
+        let memory = &self.node.memory;
         if received + missing <= SMALL_BUFFER_BYTES_MAX || self.has_more || self.refusal.is_some() {
             return true;
         }
@@ -72,7 +73,8 @@ impl Connection {
         });
         if let Some(OverBudgetRead { overdraft, received: before, due, .. }) = self.over_budget_read.as_deref_mut() {
             let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / RECEIVE_BYTES_PER_MS_MIN;
-            let (earned, now) = (*due + Duration::from_millis(earned_ms as u64), Instant::now());
+            let earned = *due + Duration::from_millis(earned_ms as u64);
+            let now = Instant::now();
             *due = if overdraft.has_waiters() { earned.min(now + STALL_MAX) } else { now + STALL_MAX };
             if now > *due {
                 tracing::warn!(client = self.session.client.id, "closing a client that stalls in a large request");

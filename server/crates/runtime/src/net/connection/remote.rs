@@ -43,8 +43,8 @@ impl Connection {
     pub(super) async fn wait_for_remote(&mut self, key: RemoteBatchKey, end: &mut BatchEnd) -> bool {
         let mut interruptions = with_worker(|worker| {
             let remote = worker.links.batch_mut(key)?;
-            let (is_blocking, ends_on_client_input) =
-                (remote.may_outlast_request_deadline(), remote.waiting_reads().is_some());
+            let is_blocking = remote.may_outlast_request_deadline();
+            let ends_on_client_input = remote.waiting_reads().is_some();
             Some(RemoteWaitInterrupts { is_blocking, ends_on_client_input, is_killed: false })
         })
         .unwrap_or_default();
@@ -185,7 +185,8 @@ impl Connection {
         }
         let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.batch_mut(key)) else { return false };
         // Parse only the first request: a command that may block is alone in its batch.
-        let (request, mut ranges) = (remote.requests.as_slice(), Vec::new());
+        let request = remote.requests.as_slice();
+        let mut ranges = Vec::new();
         let parsed = RequestParser::new(RequestLimits::for_accepted_requests()).next(request, 0, &mut ranges);
         let args =
             if let Kind::FirstReady(waiting) = &remote.kind { waiting.args() } else { Args::new(request, &ranges) };

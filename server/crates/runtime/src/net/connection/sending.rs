@@ -49,7 +49,8 @@ impl Connection {
     }
 
     async fn wait_until_writable(&mut self) -> bool {
-        let (mut ticks, mut is_stalled) = (None, false);
+        let mut ticks = None;
+        let mut is_stalled = false;
         poll_fn(|cx| {
             if self.is_draining {
                 return self.transport.poll_writable(cx).map(|ready| ready.is_ok());

@@ -41,7 +41,8 @@ impl Connection {
     /// Waits for the reply of a blocked command, and sends it. If the slot moves, puts the command back into `pending`
     /// instead. Returns `false` if the connection is closed, or must be.
     pub(super) async fn wait_blocked(&mut self, mut blocked: BlockedHandle) -> bool {
-        let (began, yields) = (Instant::now(), blocked.ends_on_client_input());
+        let began = Instant::now();
+        let yields = blocked.ends_on_client_input();
         let mut has_yielded = false;
         let unblocked = loop {
             let may_read = !yields && self.may_read_while_blocked();

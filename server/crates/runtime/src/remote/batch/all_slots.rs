@@ -75,7 +75,8 @@ impl RemoteBatch {
     /// covered any slot or deleted any key. `None`: the command is complete, or has failed.
     pub(crate) fn next_all_slots_round(&mut self, routing: &Routing) -> Option<bool> {
         let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
-        let (is_flush, mut is_last) = (gather.merge == Merge::Flushed, false);
+        let is_flush = gather.merge == Merge::Flushed;
+        let mut is_last = false;
         for mut item in self.items.split_off(walk.earlier_parts) {
             let reply = if let State::Done { from, len } = item.state { from..from + len } else { 0..0 };
             match split_covered_slots_from_reply(&self.replies[reply.clone()], is_flush) {
@@ -114,7 +115,9 @@ impl RemoteBatch {
     /// Adds one request per node for the slots that are not covered yet. Fails these requests if a slot is down.
     fn request_missing_slots(&mut self, routing: &Routing) {
         let Kind::AllSlots(walk) = &mut self.kind else { return };
-        let (shares, mut at, mut is_down) = (&mut walk.shares, 0, false);
+        let shares = &mut walk.shares;
+        let mut at = 0;
+        let mut is_down = false;
         shares.clear();
         for slot in walk.missing.iter() {
             let route = routing.route(slot);

@@ -34,8 +34,8 @@ impl RemoteBatch {
     pub(crate) fn update_blocking_deadline(&mut self, now: Instant, patience: Duration) {
         let is_at_owner = !self.has_unsent_requests();
         let Kind::Blocking(blocking) = &mut self.kind else { return };
-        let (times_out_at, was_at_owner) =
-            (blocking.times_out_at, std::mem::replace(&mut blocking.is_at_owner, is_at_owner));
+        let times_out_at = blocking.times_out_at;
+        let was_at_owner = std::mem::replace(&mut blocking.is_at_owner, is_at_owner);
         if is_at_owner {
             self.schedule.deadline = times_out_at.map(|at| at + patience);
         } else if was_at_owner {

@@ -109,7 +109,9 @@ pub(crate) struct RetrySchedule {
 impl RetrySchedule {
     /// The schedule of requests that have arrived at `began`.
     pub(crate) fn new(began: Instant, deadline: Option<Instant>) -> Self {
-        let (retry_at, pause, waker) = (None, None, None);
+        let retry_at = None;
+        let pause = None;
+        let waker = None;
         Self {
             began,
             deadline,

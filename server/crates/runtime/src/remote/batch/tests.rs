@@ -31,7 +31,8 @@ fn resolve_with_reply(remote: &mut RemoteBatch, index: usize, reply: &[u8]) {
 
 /// A running DBSIZE. The first peer owns slot 5. This node owns all other slots, and has counted 7 keys.
 fn dbsize_in_progress() -> (RemoteBatch, Routing) {
-    let (mut remote, routing) = (RemoteBatch::default(), Routing::default());
+    let mut remote = RemoteBatch::default();
+    let routing = Routing::default();
     routing.set(5, Route::Peer(PeerIndex(0)), false);
     remote.push(new_request(0), Some(0), |requests| requests.extend_from_slice(b"DBSIZE"));
     remote.gathers.push(SplitCommand { merge: Merge::Sum, parts: 1, places: Vec::new(), is_resp3: false });
@@ -193,7 +194,8 @@ fn split_write_reports_that_a_part_was_not_confirmed() {
 
 #[test]
 fn split_write_returns_the_first_error_if_no_part_ran() {
-    let (down, between) = (ForwardFailure::Down, ForwardFailure::BetweenOwners);
+    let down = ForwardFailure::Down;
+    let between = ForwardFailure::BetweenOwners;
     assert!(down.is_retryable() && between.is_retryable());
     for merge in [DEL_MERGE, MSET_MERGE] {
         assert_eq!(merged_reply(merge, true, &[Err(down), Err(between)]), format!("-{down}\r\n"));
@@ -253,6 +255,7 @@ fn lost_write_without_an_id_has_an_unknown_outcome() {
     ]);
     let mut out = Vec::new();
     remote.assemble_replies(&mut out);
-    let (unconfirmed, unknown) = (ForwardFailure::Unconfirmed, ForwardFailure::OutcomeUnknown);
+    let unconfirmed = ForwardFailure::Unconfirmed;
+    let unknown = ForwardFailure::OutcomeUnknown;
     assert_eq!(String::from_utf8(out).unwrap(), format!("-{unconfirmed}\r\n-{unknown}\r\n-{unknown}\r\n"));
 }

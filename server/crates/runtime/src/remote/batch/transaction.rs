@@ -143,7 +143,8 @@ impl CrossSlotTransaction {
     ) {
         let mut by_slot: HashMap<u16, u32> = (0..).zip(&self.units).map(|(index, unit)| (unit.slot, index)).collect();
         let begins_in = usize::from(self.request_options.db);
-        let (mut db, mut has_fed) = (begins_in, false);
+        let mut db = begins_in;
+        let mut has_fed = false;
         for (spec, args) in queued {
             let selected = selected_db(spec, &args);
             db = selected.unwrap_or(db);
@@ -152,7 +153,8 @@ impl CrossSlotTransaction {
             let mut add = |slot: u16, write_to: &dyn Fn(&mut Vec<u8>)| {
                 let index = *by_slot.entry(slot).or_insert(self.units.len() as u32);
                 if index as usize == self.units.len() {
-                    let (stage, requests) = (Stage::Usual, Vec::new());
+                    let stage = Stage::Usual;
+                    let requests = Vec::new();
                     self.units.push(SlotUnit { slot, stage, requests, len: 0, db: begins_in, is_write: false });
                 }
                 let unit = &mut self.units[index as usize];
@@ -172,7 +174,8 @@ impl CrossSlotTransaction {
                 unit.len += 1;
                 ReplyLocation { unit: index, element: unit.len - 1 }
             };
-            let (mut parts, mut gather) = (Vec::new(), None);
+            let mut parts = Vec::new();
+            let mut gather = None;
             match (slots_of(database.sibling_database(db), spec, &args, |_| {}), split_of(spec, &args)) {
                 (Slots::Many, Some(split)) => {
                     let keys = keys_by_slot(database.sibling_database(db), &args, split);

@@ -30,7 +30,8 @@ pub(crate) struct WaitCommandState {
 impl WaitCommandState {
     /// Reads the command's arguments, which were validated before.
     pub(crate) fn from_args(args: &Args<'_>, new_request: NewRequest, now: Instant) -> Option<Self> {
-        let (wanted, timeout_ms) = (args.integer(1).ok()?, u64::try_from(args.integer(2).ok()?).ok()?);
+        let wanted = args.integer(1).ok()?;
+        let timeout_ms = u64::try_from(args.integer(2).ok()?).ok()?;
         // A timeout beyond the clock's range is no limit.
         let until = if timeout_ms == 0 { None } else { now.checked_add(Duration::from_millis(timeout_ms)) };
         Some(Self { wanted, until, new_request, replicas_at_last_poll: 0, completed_polls: 0 })

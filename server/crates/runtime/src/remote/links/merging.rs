@@ -182,9 +182,12 @@ impl Links {
         };
         let replies: SmallVec<[_; 16]> = reply.into_iter().flat_map(Reply::statuses_and_lens).map(usable).collect();
         for MergedReads { key, frame, nth } in all {
-            let (bytes, mut served, mut command) = (replies.get(nth).copied().flatten(), 0, 0);
+            let bytes = replies.get(nth).copied().flatten();
+            let mut served = 0;
+            let mut command = 0;
             let Some(remote) = self.batch_mut(key) else { continue };
-            let (from, mut last) = (remote.replies.len(), 0);
+            let from = remote.replies.len();
+            let mut last = 0;
             for index in 0..remote.items.len() {
                 let item = &mut remote.items[index];
                 if item.state != (State::Sent { peer, frame }) {

@@ -553,8 +553,10 @@ impl Links {
                     local_indexes.push(index);
                 }
                 RoutingDecision::Peer(peer) => {
-                    let (item, link) = (&remote.items[index], &mut self.links[usize::from(peer.0)]);
-                    let (slot, request) = (item.slot, remote.requests.get(item.request.clone()).unwrap_or_default());
+                    let item = &remote.items[index];
+                    let link = &mut self.links[usize::from(peer.0)];
+                    let slot = item.slot;
+                    let request = remote.requests.get(item.request.clone()).unwrap_or_default();
                     match item
                         .mergeable_as
                         .and_then(|_| link.find_identical_queued_read(slot, request, &item.request_options))
@@ -660,7 +662,8 @@ impl Links {
                 frames.len() - 1
             }
         };
-        let (frame, request_options) = (&mut frames[at], remote.options_of_attempt(&remote.items[index], now));
+        let frame = &mut frames[at];
+        let request_options = remote.options_of_attempt(&remote.items[index], now);
         let item = &mut remote.items[index];
         if item.number == 0 {
             item.number = frame.next;
@@ -700,7 +703,8 @@ impl Links {
 
     fn open_frame(&mut self, key: RemoteBatchKey, remote: &mut RemoteBatch, peer: PeerIndex) -> OpenFrame {
         // Reserve write id numbers for all requests of the batch, so that the numbers in one frame are consecutive.
-        let (origin, next) = (self.origin, self.reserve_write_numbers(key, remote.items.len()));
+        let origin = self.origin;
+        let next = self.reserve_write_numbers(key, remote.items.len());
         let number = remote.schedule.take_frame_number();
         let id = key.frame_id(number);
         let link = self.link(peer);
@@ -769,7 +773,9 @@ fn assign_replies(
     let mut from = remote.replies.len();
     remote.replies.extend_from_slice(reply.bytes());
     let mut items = reply.statuses_and_lens();
-    let (mut has_any, mut answered, mut lost) = (false, ReplySummary::default(), Vec::new());
+    let mut has_any = false;
+    let mut answered = ReplySummary::default();
+    let mut lost = Vec::new();
     for index in 0..remote.items.len() {
         let item = &mut remote.items[index];
         if !matches!(item.state, State::Sent { frame: of, peer: to } if of == frame && to == peer) {

@@ -69,7 +69,9 @@ fn done_flags(links: &mut Links, key: RemoteBatchKey) -> Vec<bool> {
 
 #[test]
 fn requests_for_one_peer_are_sent_in_one_frame() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let key = insert_write_batch(&mut links, &[1, 100, 2]);
     let mut local_indexes = Vec::new();
     links.dispatch(key, &routing, now, &mut local_indexes);
@@ -82,7 +84,9 @@ fn requests_for_one_peer_are_sent_in_one_frame() {
 
 #[test]
 fn rejected_write_keeps_its_number_and_is_not_marked_as_a_retry() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let key = insert_write_batch(&mut links, &[1, 2]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
@@ -94,7 +98,9 @@ fn rejected_write_keeps_its_number_and_is_not_marked_as_a_retry() {
 
 #[test]
 fn lost_write_is_retried_with_later_requests_of_its_slot() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let key = insert_write_batch(&mut links, &[1, 1, 2, 1]);
     links.batch_mut(key).unwrap().items[3].is_write = false;
     links.dispatch(key, &routing, now, &mut Vec::new());
@@ -108,7 +114,9 @@ fn lost_write_is_retried_with_later_requests_of_its_slot() {
 
 #[test]
 fn write_is_marked_as_a_retry_only_if_it_was_sent_before_the_link_broke() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let first = insert_write_batch(&mut links, &[1]);
     links.dispatch(first, &routing, now, &mut Vec::new());
     let (_, groups) = take_frame(&mut links);
@@ -124,7 +132,9 @@ fn write_is_marked_as_a_retry_only_if_it_was_sent_before_the_link_broke() {
 
 #[test]
 fn request_does_not_overtake_an_earlier_one_of_its_slot() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let key = insert_write_batch(&mut links, &[1, 1]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
@@ -138,7 +148,9 @@ fn request_does_not_overtake_an_earlier_one_of_its_slot() {
 
 #[test]
 fn batches_wait_while_the_queue_is_full() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let full = insert_write_batch(&mut links, &[1]);
     links.batch_mut(full).unwrap().requests.resize(LINK_QUEUE_BYTES_MAX, 0);
     links.batch_mut(full).unwrap().items[0].request = 0..LINK_QUEUE_BYTES_MAX;
@@ -155,7 +167,9 @@ fn batches_wait_while_the_queue_is_full() {
 
 #[test]
 fn requests_fail_at_once_if_no_replica_takes_over_their_slot() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     routing.set(1, Route::Down, false);
     routing.set_refuses_writes(true);
     let key = insert_write_batch(&mut links, &[1, 2, 1, 100]);
@@ -172,7 +186,9 @@ fn requests_fail_at_once_if_no_replica_takes_over_their_slot() {
 
 #[test]
 fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let sent = insert_write_batch(&mut links, &[1]);
     links.dispatch(sent, &routing, now, &mut Vec::new());
     take_frame(&mut links);
@@ -198,7 +214,9 @@ fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
 
 #[test]
 fn reply_for_an_ended_batch_is_ignored_and_an_unexpected_reply_is_an_error() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let key = insert_write_batch(&mut links, &[1]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
@@ -212,7 +230,9 @@ fn reply_for_an_ended_batch_is_ignored_and_an_unexpected_reply_is_an_error() {
 
 #[test]
 fn sent_requests_get_replies_when_too_many_bytes_wait() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     routing.set(2, Route::Parked, false);
     links.parked_bytes = PARKED_BYTES_MAX;
     let key = insert_write_batch(&mut links, &[1, 2]);
@@ -225,7 +245,9 @@ fn sent_requests_get_replies_when_too_many_bytes_wait() {
 
 #[test]
 fn requests_that_run_here_have_unique_numbers() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let key = insert_write_batch(&mut links, &[100, 1, 101]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let mut numbers: Vec<_> = links.batch_mut(key).unwrap().items.iter().map(|item| item.number).collect();
@@ -237,7 +259,9 @@ fn requests_that_run_here_have_unique_numbers() {
 
 #[test]
 fn rejected_request_is_retried_early_only_if_its_own_route_changes() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     let key = insert_write_batch(&mut links, &[1]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
@@ -255,7 +279,9 @@ fn rejected_request_is_retried_early_only_if_its_own_route_changes() {
 
 #[test]
 fn timer_task_runs_when_the_first_pause_ends() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     links.tick(&routing, now);
     let planned = links.next_tick();
     routing.set(1, Route::Parked, false);
@@ -274,7 +300,9 @@ fn links_to_new_peers_connect_before_the_first_request() {
     use rondache_peers::routing::Peer;
     use rondache_protocol::bus::identity::{Identity, NodeId};
 
-    let (mut links, routing, now) = (Links::new(1), Routing::default(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = Routing::default();
+    let now = Instant::now();
     let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
     let addrs = Addrs { client: addr, redirect: addr, replica: addr, bus: addr, admin: addr, tls: None };
     for (id, is_dead) in [(1, true), (2, false)] {
@@ -288,7 +316,9 @@ fn links_to_new_peers_connect_before_the_first_request() {
 
 #[test]
 fn waiting_bytes_are_subtracted_exactly_once() {
-    let (mut links, routing, now) = (Links::new(1), routing(), Instant::now());
+    let mut links = Links::new(1);
+    let routing = routing();
+    let now = Instant::now();
     routing.set(1, Route::Parked, false);
     for _ in 0..3 {
         let key = insert_write_batch(&mut links, &[1]);
@@ -310,7 +340,8 @@ fn waiting_bytes_are_subtracted_exactly_once() {
 
 #[test]
 fn peer_is_asked_for_changes_again_after_the_link_was_lost() {
-    let (mut links, now) = (Links::new(1), Instant::now());
+    let mut links = Links::new(1);
+    let now = Instant::now();
     links.set_invalidation_subscription(PEER, true);
     let queued = links.queued(PEER).to_vec();
     let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
@@ -325,7 +356,9 @@ fn peer_is_asked_for_changes_again_after_the_link_was_lost() {
 
 #[test]
 fn later_writes_settle_a_write_only_after_its_batch_has_ended() {
-    let (mut links, routing, now) = (Links::new(7), routing(), Instant::now());
+    let mut links = Links::new(7);
+    let routing = routing();
+    let now = Instant::now();
     let send = |links: &mut Links| {
         links.tick(&routing, now);
         let key = insert_write_batch(links, &[1]);
@@ -357,10 +390,12 @@ fn dispatch_reads_and_writes(links: &mut Links, requests: &str, request_options:
 
 /// Takes all queued frames, and gives each request this reply. Returns the requests.
 fn reply_to_all_queued(links: &mut Links, status: Status, bytes: &[u8]) -> String {
-    let (queued, mut requests) = (links.queued(PEER).to_vec(), String::new());
+    let queued = links.queued(PEER).to_vec();
+    let mut requests = String::new();
     links.consume_sent_bytes(PEER, queued.len());
     let each = |frame: frame::Frame<'_>| {
-        let (forward, mut payload) = (ForwardFrame::decode(frame.payload).unwrap(), Vec::new());
+        let forward = ForwardFrame::decode(frame.payload).unwrap();
+        let mut payload = Vec::new();
         let mut encoder = ReplyEncoder::begin(&mut payload, forward.id, forward.reply_count().unwrap());
         forward.groups().for_each(|group| requests += &String::from_utf8_lossy(group.unwrap().requests));
         for _ in 0..forward.reply_count().unwrap() {

@@ -76,11 +76,14 @@ fn every_write_has_a_pattern() {
 #[test]
 #[ignore = ".ci/ignored long"]
 fn replica_equals_its_owner_after_every_command() {
-    let (mut world, slot, mut now_ms) = (World::new(2, 1), slot_of(b"{t}"), NOW_MS);
+    let mut world = World::new(2, 1);
+    let slot = slot_of(b"{t}");
+    let mut now_ms = NOW_MS;
     world.assign_slot_to_first_node(slot);
     world.replicate(slot, 0, 1);
     for (seed, family) in (0..3000).zip(PATTERNS_BY_TYPE.iter().cycle()) {
-        let (mut rng, mut history) = (fastrand::Rng::with_seed(seed), format!("seed {seed}"));
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut history = format!("seed {seed}");
         if seed == 1500 {
             world.lower_encoding_limits();
         }

@@ -100,7 +100,8 @@ fn former_owner_drops_its_data_when_it_stops_being_a_replica() {
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
     world.replicate(slot(), 0, 1);
     world.hand_off(slot(), 0, 1, &[]);
-    let (owner, giver) = (world.id(1), world.id(0));
+    let owner = world.id(1);
+    let giver = world.id(0);
     world.0[1].storage.execute_order(slot(), Order::Stop(giver));
     world.0[0].discard_and_route_to(slot(), 2, Some(owner));
     assert!(world.0[0].content(slot()).is_empty());
@@ -112,7 +113,8 @@ fn a_replica_that_is_not_listed_yet_survives_news_of_an_older_row() {
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
-    let (owner, replica) = (world.id(0), world.id(1));
+    let owner = world.id(0);
+    let replica = world.id(1);
     world.0[0].storage.execute_order(slot(), Order::Fill(replica));
     world.0[0].finish_slot_copies();
     world.deliver_all_frames();
@@ -149,7 +151,8 @@ fn failover_continues_from_the_replicas_position() {
     world.0[0].run(&format!("INCR {SLOT_KEY}"));
     // The last write reaches only one replica before the owner dies.
     world.deliver_frames_and_acks(0, 1);
-    let (taker, behind) = (world.id(1), world.id(2));
+    let taker = world.id(1);
+    let behind = world.id(2);
     let dead = world.id(0);
     assert!(world.0[1].position(slot()) > world.0[2].position(slot()));
     world.0[1]
@@ -199,7 +202,8 @@ fn routes_that_changed_together_are_published_once() {
 #[test]
 fn order_for_a_locked_shard_waits_and_delays_no_other() {
     let mut world = World::new(1, 1);
-    let (locked, free) = (slot(), (slot() + 1) % SLOTS);
+    let locked = slot();
+    let free = (slot() + 1) % SLOTS;
     let node = world.0[0].node.clone();
     let guard = node.store.lock(usize::from(locked) % SHARDS);
     let storage = &mut world.0[0].storage;

@@ -31,7 +31,8 @@ struct StepTimings(Vec<(&'static str, Duration)>);
 impl StepTimings {
     fn time<R>(&mut self, kind: &'static str, step: impl FnOnce() -> R) -> R {
         let now = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a positive time");
-        let (began, result) = (now(), step());
+        let began = now();
+        let result = step();
         self.0.push((kind, now() - began));
         result
     }
@@ -45,7 +46,8 @@ impl StepTimings {
 #[test]
 #[ignore = ".ci/ignored large"]
 fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
-    let (StepTimings(first), StepTimings(second)) = (time_steps_of_large_slot(), time_steps_of_large_slot());
+    let StepTimings(first) = time_steps_of_large_slot();
+    let StepTimings(second) = time_steps_of_large_slot();
     assert!(first.iter().map(|step| step.0).eq(second.iter().map(|step| step.0)), "the runs differ");
     let shorter = first.iter().zip(&second).map(|(one, other)| one.min(other));
     let (number, (kind, time)) = shorter.enumerate().max_by_key(|(_, step)| step.1).expect("steps");
@@ -54,8 +56,11 @@ fn ten_million_keys_lock_their_shard_for_a_millisecond_at_most() {
 }
 
 fn time_steps_of_large_slot() -> StepTimings {
-    let (mut world, mut steps, mut rng) = (World::new(2, 1), StepTimings::default(), fastrand::Rng::with_seed(1));
-    let (node, replica) = (world.0[0].node.clone(), world.id(1));
+    let mut world = World::new(2, 1);
+    let mut steps = StepTimings::default();
+    let mut rng = fastrand::Rng::with_seed(1);
+    let node = world.0[0].node.clone();
+    let replica = world.id(1);
     let slot = node.store.database(WHOLE_DB).slot_of(b"");
     // Digests cover ranges of hashes, so the nodes need the same seed, as in a cluster.
     assert!(world.0[1].node.store.reseed(node.store.seed(), Default::default()));
@@ -126,8 +131,10 @@ fn write_to_a_collection(world: &mut World, rng: &mut fastrand::Rng) {
 #[ignore = ".ci/ignored long"]
 fn large_collections_are_copied_in_pieces_while_they_change() {
     for seed in 0..6 {
-        let (mut world, mut rng) = (world_with_large_collections(seed), fastrand::Rng::with_seed(seed));
-        let (slot, replica) = (slot_of(b"{t}"), world.id(1));
+        let mut world = world_with_large_collections(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let slot = slot_of(b"{t}");
+        let replica = world.id(1);
         world.0[0].storage.execute_order(slot, Order::Fill(replica));
         for _ in 0..1000 {
             if world.0[0].mover.step(0, NOW_MS) == Step::Idle {
@@ -150,13 +157,14 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
 #[test]
 #[ignore = ".ci/ignored long"]
 fn large_collections_are_saved_in_pieces_as_they_were() {
-    let (mut world, mut rng) = (world_with_large_collections(1), fastrand::Rng::with_seed(1));
+    let mut world = world_with_large_collections(1);
+    let mut rng = fastrand::Rng::with_seed(1);
     let node = world.0[0].node.clone();
     let save = |between: &mut dyn FnMut()| {
         let mut ks = Keyspace::new(&node.store, &NoObserver, CommandContext::background_at(NOW_MS));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
-        let (mut writer, mut records) =
-            (Writer::begin(Vec::new(), Some(Format::Redis)).unwrap(), RecordBuffer::default());
+        let mut writer = Writer::begin(Vec::new(), Some(Format::Redis)).unwrap();
+        let mut records = RecordBuffer::default();
         while snapshot.step(&mut records).unwrap() {
             if records.bytes_len() > 0 {
                 between();
@@ -185,14 +193,17 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
 
 #[tokio::test]
 async fn worker_serves_others_while_it_receives_a_large_slot() {
-    let (mut world, slot) = (World::new(2, 1), slot_of(b"{t}"));
-    let (owner, replica) = (world.id(0), world.id(1));
+    let mut world = World::new(2, 1);
+    let slot = slot_of(b"{t}");
+    let owner = world.id(0);
+    let replica = world.id(1);
     world.assign_slot_to_first_node(slot);
     (0..30_000).for_each(|key| drop(world.0[0].run(&format!("SET {{t}}{key} value"))));
     world.0[0].storage.execute_order(slot, Order::Fill(replica));
     world.0[0].finish_slot_copies();
-    let (stream, mut frames, mut bytes) =
-        (world.0[0].replication.get_or_open_stream(replica, slot), Vec::new(), Vec::new());
+    let stream = world.0[0].replication.get_or_open_stream(replica, slot);
+    let mut frames = Vec::new();
+    let mut bytes = Vec::new();
     stream.take_frames(&mut frames, usize::MAX);
     frames.iter().for_each(|taken| frame::encode(&mut bytes, link::KIND_RECORDS, 0, &taken.bytes, 1 << 20).unwrap());
     // All input is ready at once, so other tasks run only if `receive` yields by itself.

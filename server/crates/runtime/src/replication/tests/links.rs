@@ -20,14 +20,17 @@ const EXTRA_BYTES_PER_CONNECTION: u64 = 1500;
 /// Connects the first node's streams to the second. Connection number `n` breaks after `len_max(n)` bytes. Returns the
 /// number of connections made.
 fn connect_with_byte_limits(world: &World, len_max: fn(u64) -> u64) -> Arc<AtomicU64> {
-    let (owner, receiver) = (world.id(0), world.0[1].replication.clone());
+    let owner = world.id(0);
+    let receiver = world.0[1].replication.clone();
     let connections = Arc::new(AtomicU64::new(0));
     for stream in world.0[0].replication.streams() {
-        let (receiver, connections) = (receiver.clone(), connections.clone());
+        let receiver = receiver.clone();
+        let connections = connections.clone();
         let named = (stream.stream, stream.session);
         let dial = move |_| {
             let (near, far) = io::duplex(4096);
-            let (receiver, len_max) = (receiver.clone(), len_max(connections.fetch_add(1, Ordering::Relaxed)));
+            let receiver = receiver.clone();
+            let len_max = len_max(connections.fetch_add(1, Ordering::Relaxed));
             tokio::spawn(async move {
                 let (reader, writer) = io::split(far);
                 link::receive(&receiver, owner, named, io::join(reader.take(len_max), writer)).await

@@ -172,7 +172,8 @@ impl World {
 
     /// Like [`Self::deliver_frames_and_acks`]. If `is_answered` is not set, the acknowledgements are lost.
     fn deliver_frames(&mut self, from: usize, to: usize, is_answered: bool) -> usize {
-        let (owner, replica) = (self.id(from), self.id(to));
+        let owner = self.id(from);
+        let replica = self.id(to);
         let mut moved = 0;
         for stream in self.0[from].replication.streams() {
             if stream.to != replica {
@@ -216,7 +217,8 @@ impl World {
     /// Breaks the connection between two nodes: frames under way are lost. Then the next connection resumes the
     /// streams.
     fn reconnect(&mut self, from: usize, to: usize) {
-        let (owner, replica) = (self.id(from), self.id(to));
+        let owner = self.id(from);
+        let replica = self.id(to);
         for stream in self.0[from].replication.streams() {
             if stream.to == replica {
                 // These frames are lost on the way.
@@ -282,7 +284,8 @@ impl World {
 
     #[track_caller]
     fn assert_same(&self, slot: u16, a: usize, b: usize, context: &str) {
-        let (a, b) = (self.0[a].content(slot), self.0[b].content(slot));
+        let a = self.0[a].content(slot);
+        let b = self.0[b].content(slot);
         for (key, value) in &a {
             assert_eq!(b.get(key), Some(value), "{context}: {key:?} of the owner differs in the replica");
         }

@@ -17,7 +17,9 @@ fn key(rng: &mut fastrand::Rng) -> String {
 
 /// A random command on keys of one slot. Many fail because the key has another type.
 fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
-    let (a, b, n) = (key(rng), key(rng), rng.u64(..50));
+    let a = key(rng);
+    let b = key(rng);
+    let n = rng.u64(..50);
     let at_ms = now_ms + 1 + rng.u64(..3000);
     match rng.u8(..48) {
         0..4 => format!("SET {a} {n}"),
@@ -86,7 +88,8 @@ fn add_filler_keys(node: &mut TestNode) {
 
 /// Creates the nodes, and returns a slot that the first one owns. With an odd seed it is the slot of a whole database.
 fn world_with_owned_slot(nodes: usize, seed: u64) -> (World, u16) {
-    let (mut world, db) = (World::new(nodes, seed), if seed.is_multiple_of(2) { 0 } else { WHOLE_DB });
+    let mut world = World::new(nodes, seed);
+    let db = if seed.is_multiple_of(2) { 0 } else { WHOLE_DB };
     world.0.iter_mut().for_each(|node| node.session.db = db);
     let slot = world.0[0].node.store.database(db).slot_of(b"{t}");
     world.assign_slot_to_first_node(slot);

@@ -69,7 +69,8 @@ fn refusal_of_an_earlier_replica_ends_the_next_one_if_their_frames_were_shared()
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {KEY} 1"));
-    let (owner, replica) = (world.id(0), world.id(1));
+    let owner = world.id(0);
+    let replica = world.id(1);
     world.0[1].discard_and_route_to(slot(), 3, Some(owner));
     for epoch in [2, 3] {
         world.0[0]
@@ -91,7 +92,8 @@ fn late_effects_of_former_owner_do_not_harm_replica_of_new_owner() {
     world.replicate(slot(), 0, 2);
     world.replicate(slot(), 0, 1);
     world.0[0].run(&format!("SET {KEY} lost"));
-    let (later, replica) = (world.id(2), world.id(1));
+    let later = world.id(2);
+    let replica = world.id(1);
     world.0[1].discard_and_route_to(slot(), 2, Some(later));
     world.0[2]
         .storage

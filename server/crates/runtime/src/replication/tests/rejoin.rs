@@ -31,7 +31,8 @@ fn split_brain_world(common: &[&str]) -> World {
 
 /// Rejoins node 0 as a replica of node 1. Returns the number of bytes transferred.
 fn heal_partition(world: &mut World) -> usize {
-    let (loser, winner) = (world.id(0), world.id(1));
+    let loser = world.id(0);
+    let winner = world.id(1);
     world.0[0].storage.execute_order(slot(), Order::Yield);
     let theirs = Arc::new(world.0[0].storage.change_list(slot(), 1_000).expect("no lock is held"));
     let row = Row { epoch: 2, learners: vec![loser], ..Row::first(slot(), winner, Claim::default()) };
@@ -101,7 +102,8 @@ const SKIPPED_COMMANDS: [&str; 4] = ["restore", "move", "swapdb", "invalidate"];
 #[ignore = ".ci/ignored long"]
 fn every_write_has_its_result_after_a_partition() {
     let lines = |text: &'static str| text.split(", ").filter(|line| !line.is_empty());
-    let (mut tried, mut wrong) = (SKIPPED_COMMANDS.to_vec(), Vec::new());
+    let mut tried = SKIPPED_COMMANDS.to_vec();
+    let mut wrong = Vec::new();
     for (create, outdating, sparing) in CONFLICT_CASES_BY_TYPE {
         let outdating = lines(outdating).chain(lines(GENERIC_INVALIDATING_WRITES)).map(|line| (line, ":0|"));
         for (marked, exists) in
@@ -195,7 +197,8 @@ fn slot_does_not_resume_before_the_rivals_deletions_are_merged() {
     world.0[0].run("DEL {t}k");
     let theirs = Arc::new(world.0[0].storage.change_list(slot(), 1_000).expect("no lock is held"));
     let TestNode { node, storage, .. } = &mut world.0[1];
-    let (is_done, began) = (AtomicBool::new(false), Barrier::new(2));
+    let is_done = AtomicBool::new(false);
+    let began = Barrier::new(2);
     storage.execute_order(slot(), Order::Park);
     // The slot must not be served before `Merge` has deleted the stale key. Repeat `Unpark`, so that the other thread
     // has time to notice if it is.

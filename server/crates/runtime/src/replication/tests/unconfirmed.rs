@@ -22,7 +22,9 @@ fn replies_without_replica_acks(lines: &[&str]) -> String {
         Ok::<_, ()>(())
     });
     changed.unwrap();
-    let (mut worker, mut requests, mut out) = (Worker::without_sockets(&node), Vec::new(), Vec::new());
+    let mut worker = Worker::without_sockets(&node);
+    let mut requests = Vec::new();
+    let mut out = Vec::new();
     for line in lines {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         write_request(words.into_iter(), &mut requests);

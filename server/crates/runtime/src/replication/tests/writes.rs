@@ -240,8 +240,8 @@ async fn a_write_that_waits_beside_one_whose_slot_was_taken_away_is_still_confir
     let other = world.id(1);
     world.0[0].discard_and_route_to(slot(), 2, Some(other));
     let node = world.0[0].node.clone();
-    let (mut waits, began) =
-        (Box::pin(unacked::wait_for_replica_acks(&node, &mut unacked, ACK_TIMEOUT)), tokio::time::Instant::now());
+    let mut waits = Box::pin(unacked::wait_for_replica_acks(&node, &mut unacked, ACK_TIMEOUT));
+    let began = tokio::time::Instant::now();
     let early = tokio::time::timeout(ACK_TIMEOUT / 2, &mut waits).await;
     assert!(early.is_err(), "one may still be confirmed");
     world.replicate(kept, 0, 1);

@@ -27,8 +27,8 @@ fn arbitrary_edit_steps() -> impl Strategy<Value = Vec<EditStep>> {
 fn with_locked_empty_key(test: impl FnOnce(&mut Keyspace<'_>, &Key<'_>)) {
     thread_local!(static STORE: Store = Store::new(1));
     STORE.with(|store| {
-        let (mut ks, key) =
-            (Keyspace::new(store, &NoObserver, CommandContext::background_at(0)), store.key(0, b"key:00000000"));
+        let mut ks = Keyspace::new(store, &NoObserver, CommandContext::background_at(0));
+        let key = store.key(0, b"key:00000000");
         ks.hold_shard(key.shard());
         ks.remove(&key);
         test(&mut ks, &key);
@@ -39,7 +39,8 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
     steps: &[EditStep],
     apply: impl Fn(&mut T, &EditStep, &EncodingLimits),
 ) {
-    let (mut twin, limits) = (T::default(), EncodingLimits { list_max_listpack_size: 12, ..EncodingLimits::default() });
+    let mut twin = T::default();
+    let limits = EncodingLimits { list_max_listpack_size: 12, ..EncodingLimits::default() };
     with_locked_empty_key(|ks, key| {
         let mut deadline_ms = None;
         for (at, step) in steps.iter().enumerate() {
@@ -57,7 +58,8 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
                 let (taken, deadline_ms, _) = ks.take(key).unwrap();
                 ks.put_owned_value(key, taken, deadline_ms);
             }
-            let (value, object) = (ks.peek(key).unwrap().value(), twin.clone().into_object());
+            let value = ks.peek(key).unwrap().value();
+            let object = twin.clone().into_object();
             assert_eq!(
                 (ks.read_collection::<T>(key).unwrap().as_deref(), ks.deadline_ms(key)),
                 (Some(&twin), Some(deadline_ms))

@@ -640,7 +640,9 @@ impl SendBuffer {
         let bytes = std::mem::replace(&mut self.open, fresh);
         self.unacked_bytes += bytes.len();
         self.set_held_bytes(self.held_bytes + bytes.capacity());
-        let (position, began_ms, records) = (self.next, self.open_began_ms, self.records);
+        let position = self.next;
+        let began_ms = self.open_began_ms;
+        let records = self.records;
         self.frames.push_back(Arc::new(Frame { position, bytes, began_ms, records }));
         self.next += 1;
         true

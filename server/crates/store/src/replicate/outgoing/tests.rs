@@ -56,9 +56,14 @@ fn client_never_waits_for_a_delayed_acknowledgement() {
             self.0.store(true, Ordering::Relaxed);
         }
     }
-    let (stream, sender, mut rng) = (stream(1 << 20), Arc::new(WakeFlag(true.into())), fastrand::Rng::with_seed(1));
+    let stream = stream(1 << 20);
+    let sender = Arc::new(WakeFlag(true.into()));
+    let mut rng = fastrand::Rng::with_seed(1);
     let waker = Waker::from(sender.clone());
-    let (mut last, mut awaited, mut requested, mut delayed) = (0, 0, 0, 0);
+    let mut last = 0;
+    let mut awaited = 0;
+    let mut requested = 0;
+    let mut delayed = 0;
     for step in 0..10_000 {
         match rng.u8(..10) {
             0 => {

@@ -56,7 +56,8 @@ impl Position {
         if half_lon == 0.0 {
             return latitude_distance_m(self.latitude, other.latitude);
         }
-        let (lat1, lat2) = (self.latitude.to_radians_like_redis(), other.latitude.to_radians_like_redis());
+        let lat1 = self.latitude.to_radians_like_redis();
+        let lat2 = other.latitude.to_radians_like_redis();
         let half_lat = ((lat2 - lat1) / 2.0).sin();
         let a = half_lat * half_lat + lat1.cos() * lat2.cos() * half_lon * half_lon;
         2.0 * EARTH_RADIUS_M * a.sqrt().asin()

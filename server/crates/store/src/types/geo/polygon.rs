@@ -15,7 +15,8 @@ impl Polygon {
     /// A polygon whose last corner is connected to the first.
     pub fn new(corners: Vec<Position>) -> Self {
         let [x, y, z] = corners.iter().fold([0.0_f64; 3], |[x, y, z], corner| {
-            let (east, north) = (corner.longitude.to_radians_like_redis(), corner.latitude.to_radians_like_redis());
+            let east = corner.longitude.to_radians_like_redis();
+            let north = corner.latitude.to_radians_like_redis();
             [x + north.cos() * east.cos(), y + north.cos() * east.sin(), z + north.sin()]
         });
         let center = Position {
@@ -42,7 +43,8 @@ impl Polygon {
         let span = |of: fn(&Position) -> f64| {
             self.corners.iter().map(of).fold((f64::MAX, f64::MIN), |(min, max), at| (min.min(at), max.max(at)))
         };
-        let ((west, east), (south, north)) = (span(|corner| corner.longitude), span(|corner| corner.latitude));
+        let (west, east) = span(|corner| corner.longitude);
+        let (south, north) = span(|corner| corner.latitude);
         // The centre of a wide polygon can lie outside of the polygon's bounding box, so clamp it to the box.
         let center = Position {
             longitude: self.center.longitude.max(west).min(east),

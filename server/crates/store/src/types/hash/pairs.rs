@@ -47,7 +47,8 @@ impl Pairs {
     /// The fields from an offset on, each with the place of its pair in the buffer.
     #[inline]
     fn fields_with_byte_ranges(&self, from: usize) -> impl Iterator<Item = (&[u8], Range<usize>)> {
-        let (mut rest, end) = (Iter(&self.buf[from..]), self.buf.len());
+        let mut rest = Iter(&self.buf[from..]);
+        let end = self.buf.len();
         std::iter::from_fn(move || {
             let start = end - rest.0.len();
             Some((rest.next()?.0, start..end - rest.0.len()))
@@ -61,7 +62,8 @@ impl Pairs {
 
     /// Sets a field. Returns whether it is new. Both lengths must fit into 32 bits.
     pub(super) fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
-        let (old, end) = (self.find(field), self.buf.len());
+        let old = self.find(field);
+        let end = self.buf.len();
         let is_new = old.is_none();
         let head_len = if field.len().max(value.len()) < usize::from(LONG_PAIR_MARKER) { 2 } else { LONG_HEAD_LEN };
         let pair = self.buf.resize_range(old.unwrap_or(end..end), head_len + field.len() + value.len());

@@ -132,7 +132,9 @@ proptest! {
     ) {
         let limits = EncodingLimits { hash_max_listpack_entries: max_entries, ..EncodingLimits::default() };
         let mut rng = fastrand::Rng::with_seed(seed);
-        let (mut hash, mut model, mut now_ms) = (Hash::new(), Model::new(), 1000);
+        let mut hash = Hash::new();
+        let mut model = Model::new();
+        let mut now_ms = 1000;
         for (step, op) in ops.into_iter().enumerate() {
             apply(op, &mut hash, &mut model, &mut now_ms, &limits);
             if step % 10 == 0 {
@@ -180,7 +182,8 @@ fn a_scan_skips_expired_fields_and_finds_all_others() {
     for number in (0..1000).step_by(2) {
         hash.set_deadline(format!("f{number}").as_bytes(), 50, 0);
     }
-    let (mut cursor, mut seen) = (0, HashSet::new());
+    let mut cursor = 0;
+    let mut seen = HashSet::new();
     loop {
         cursor = hash.scan(cursor, 10, 50, |field, _| {
             seen.insert(field.to_vec());

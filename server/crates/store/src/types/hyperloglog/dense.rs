@@ -11,7 +11,8 @@ pub(super) const ALL_REGISTERS_BYTES: usize = REGISTERS * REGISTER_BITS / 8;
 /// Raises a register to `value` if it is lower. Returns whether it was.
 pub(super) fn raise_register(registers: &mut [u8], index: usize, value: u8) -> bool {
     let bit = index * REGISTER_BITS;
-    let (byte, shift) = (bit / 8, bit % 8);
+    let byte = bit / 8;
+    let shift = bit % 8;
     let low = registers[byte];
     // The last register ends with the last byte, so it has no next one.
     let high = registers.get(byte + 1).copied().unwrap_or(0);

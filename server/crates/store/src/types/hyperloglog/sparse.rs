@@ -71,7 +71,8 @@ pub(super) fn write_empty(hll: &mut Vec<u8>) {
 /// Calls `visit` for each run (adjacent registers with the same value), with the registers' indexes and their value.
 /// Returns an error unless the runs cover all registers exactly.
 pub(super) fn for_each_run(payload: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> Result<(), HllError> {
-    let (mut rest, mut index) = (payload, 0);
+    let mut rest = payload;
+    let mut index = 0;
     while !rest.is_empty() {
         let run = decode(rest).ok_or(HllError::Corrupted)?;
         let end = index + run.length;
@@ -106,7 +107,9 @@ pub(super) fn set(hll: &mut Vec<u8>, index: usize, value: u8, max_bytes: usize) 
     if value > MAX_VALUE {
         return Ok(SetOutcome::NoRoom);
     }
-    let (mut at, mut previous, mut first) = (HEADER_BYTES, HEADER_BYTES, 0);
+    let mut at = HEADER_BYTES;
+    let mut previous = HEADER_BYTES;
+    let mut first = 0;
     let run = loop {
         let run = hll.get(at..).and_then(decode).ok_or(HllError::Corrupted)?;
         if index < first + run.length {

@@ -103,7 +103,9 @@ fn foreign_and_corrupted_strings_have_different_errors() {
 
 #[test]
 fn a_union_counts_each_element_once() {
-    let (a, b, c) = (hll_of(0..3, SPARSE_MAX_BYTES), hll_of(1..4, SPARSE_MAX_BYTES), hll_of(2..5, SPARSE_MAX_BYTES));
+    let a = hll_of(0..3, SPARSE_MAX_BYTES);
+    let b = hll_of(1..4, SPARSE_MAX_BYTES);
+    let c = hll_of(2..5, SPARSE_MAX_BYTES);
     assert_eq!(estimate_union_count([&a, &b, &c]), Ok(5));
     let mut target = create();
     merge(&mut target, [&a, &b, &c], SPARSE_MAX_BYTES).expect("valid");

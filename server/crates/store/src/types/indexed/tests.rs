@@ -50,7 +50,8 @@ proptest! {
     #[test]
     #[ignore = ".ci/ignored long"]
     fn any_sequence_of_edits_matches_a_map(ops in proptest::collection::vec(op(), 0..1500)) {
-        let (mut table, mut model) = (IndexedTable::new(), HashMap::new());
+        let mut table = IndexedTable::new();
+        let mut model = HashMap::new();
         for op in ops {
             match op {
                 Op::Insert(number, value) => {
@@ -90,7 +91,8 @@ proptest! {
         }
         let mut steady: HashSet<Vec<u8>> = (0..start).map(key).collect();
         let mut seen = HashSet::new();
-        let (mut cursor, mut rounds) = (0, rounds.into_iter());
+        let mut cursor = 0;
+        let mut rounds = rounds.into_iter();
         loop {
             cursor = table.scan(cursor, count, |_, entry| {
                 seen.insert(entry.key.to_vec());

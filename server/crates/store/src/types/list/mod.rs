@@ -204,7 +204,8 @@ impl List {
     pub fn positions(&self, value: &[u8], query: PositionQuery) -> Vec<usize> {
         let skipped = usize::try_from(query.rank.unsigned_abs()).unwrap_or(usize::MAX).saturating_sub(1);
         let all_if_zero = |number| if number == 0 { usize::MAX } else { number };
-        let (count, max_len) = (all_if_zero(query.count), all_if_zero(query.max_len));
+        let count = all_if_zero(query.count);
+        let max_len = all_if_zero(query.max_len);
         let last = self.len().saturating_sub(1);
         if query.rank < 0 {
             let matches = self.iter_back().take(max_len).enumerate().filter(|(_, element)| *element == value);

@@ -99,7 +99,8 @@ proptest! {
         size in prop_oneof![Just(-1), Just(-2), Just(0), Just(1), Just(3), Just(10)],
     ) {
         let limits = limits_of(size);
-        let (mut list, mut model) = (List::new(), VecDeque::new());
+        let mut list = List::new();
+        let mut model = VecDeque::new();
         for op in ops {
             apply(op, &mut list, &mut model, &limits);
             prop_assert_eq!(list.len(), model.len());
@@ -196,7 +197,8 @@ fn compacting_applies_the_whole_limit() {
 #[test]
 fn short_elements_cost_two_extra_bytes_each() {
     let limits = EncodingLimits::default();
-    let (mut front, mut back) = (List::new(), List::new());
+    let mut front = List::new();
+    let mut back = List::new();
     for _ in 0..100_000 {
         front.push_front(b"value", &limits);
         back.push_back(b"value", &limits);

@@ -65,7 +65,8 @@ impl Packed {
 
     #[inline]
     pub(super) fn flatten(&mut self, shape: FlatEncoding) -> Option<FlatForm> {
-        let (count, start) = (self.len(), self.start_offset());
+        let count = self.len();
+        let start = self.start_offset();
         FlatForm::take_if_small(shape, count, &mut self.buf, start)
     }
 
@@ -204,7 +205,8 @@ impl Packed {
 
     /// Offset in the data of the element at `index`. Walks from the nearer end.
     fn byte_offset_of(&self, index: usize) -> usize {
-        let (count, data) = (self.len(), self.encoded_elements());
+        let count = self.len();
+        let data = self.encoded_elements();
         if index >= count {
             return data.len();
         }
@@ -360,7 +362,8 @@ impl Packed {
         let Some((old, _)) = self.entry_at(at) else {
             return;
         };
-        let (old_size, size) = (entry_size(old.len()), entry_size(value.len()));
+        let old_size = entry_size(old.len());
+        let size = entry_size(value.len());
         self.resize_byte_range(at, old_size, size);
         let offset = self.start_offset() + at.0;
         write_entry(&mut self.buf[offset..offset + size], value);
@@ -369,7 +372,8 @@ impl Packed {
     /// Removes up to `count` elements from the one at `at` on.
     pub(crate) fn remove_at(&mut self, at: Position, count: usize) {
         let rest = self.encoded_elements().get(at.0..).unwrap_or_default();
-        let (mut after, mut removed) = (rest, 0);
+        let mut after = rest;
+        let mut removed = 0;
         while removed < count
             && let Some((_, next)) = codec::split_first(after)
         {
@@ -421,7 +425,10 @@ impl Packed {
     /// many.
     pub(crate) fn remove_matches(&mut self, value: &[u8], skip: usize, limit: usize) -> usize {
         let start = self.start_offset();
-        let (mut read, mut write, mut seen, mut removed) = (start, start, 0, 0);
+        let mut read = start;
+        let mut write = start;
+        let mut seen = 0;
+        let mut removed = 0;
         while let Some((bytes, after)) = codec::split_first(&self.buf[read..]) {
             let next = self.buf.len() - after.len();
             let matches = bytes == value;
@@ -482,7 +489,8 @@ impl Packed {
             *self = Self::with_back_capacity(size_class(HEADER_LEN + added));
             return;
         }
-        let (start, used) = (self.start_offset(), self.used_bytes());
+        let start = self.start_offset();
+        let used = self.used_bytes();
         if start - HEADER_LEN >= used + added {
             self.buf.copy_within(start.., HEADER_LEN);
             self.buf.truncate(used);
@@ -501,7 +509,8 @@ impl Packed {
             self.buf.resize_range(HEADER_LEN..HEADER_LEN, added);
             return self.set_start_offset(self.start_offset() + added);
         }
-        let (count, data) = (self.len(), self.encoded_elements());
+        let count = self.len();
+        let data = self.encoded_elements();
         let room = added.max(data.len().min(MAX_FRONT_ROOM));
         let total = size_class(HEADER_LEN + room + data.len());
         let start = total - data.len();

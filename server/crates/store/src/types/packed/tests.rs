@@ -76,7 +76,8 @@ fn apply(op: &Op, packed: &mut Packed, model: &mut VecDeque<Vec<u8>>) {
         }
         Op::RemoveMatches(value, skip, limit) => {
             let removed = packed.remove_matches(value, *skip, *limit);
-            let (mut seen, mut gone) = (0, 0);
+            let mut seen = 0;
+            let mut gone = 0;
             model.retain(|kept| {
                 let hit = kept == value;
                 seen += usize::from(hit);
@@ -98,7 +99,8 @@ fn apply(op: &Op, packed: &mut Packed, model: &mut VecDeque<Vec<u8>>) {
 proptest! {
     #[test]
     fn any_sequence_of_edits_matches_a_deque(ops in proptest::collection::vec(op(), 0..120)) {
-        let (mut packed, mut model) = (Packed::new(), VecDeque::new());
+        let mut packed = Packed::new();
+        let mut model = VecDeque::new();
         for op in &ops {
             apply(op, &mut packed, &mut model);
             prop_assert_eq!(packed.len(), model.len());

@@ -48,7 +48,8 @@ impl IntSet {
 
     /// Index of a number, or where it would be inserted.
     fn search(&self, number: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = usize::midpoint(low, high);
             match self.get(middle) {
@@ -133,7 +134,8 @@ mod tests {
         fn any_sequence_of_edits_matches_a_sorted_set(
             ops in proptest::collection::vec((any::<bool>(), number()), 0..200),
         ) {
-            let (mut set, mut model) = (IntSet::default(), BTreeSet::new());
+            let mut set = IntSet::default();
+            let mut model = BTreeSet::new();
             for (adds, number) in ops {
                 if adds {
                     prop_assert_eq!(set.insert(number), model.insert(number));

@@ -50,7 +50,8 @@ proptest! {
             ..EncodingLimits::default()
         };
         let mut rng = fastrand::Rng::with_seed(seed);
-        let (mut set, mut model) = (Set::new(), HashSet::new());
+        let mut set = Set::new();
+        let mut model = HashSet::new();
         for op in ops {
             match op {
                 Op::Add(member) => prop_assert_eq!(set.add(&member, &limits), model.insert(member)),
@@ -110,7 +111,9 @@ fn integers_beyond_64_bits_are_texts() {
 #[test]
 fn a_scan_of_a_table_is_piecewise_and_complete() {
     let set = set_of((0..1000).map(|number| format!("m{number}")));
-    let (mut cursor, mut seen, mut calls) = (0, HashSet::new(), 0);
+    let mut cursor = 0;
+    let mut seen = HashSet::new();
+    let mut calls = 0;
     loop {
         cursor = set.scan(cursor, 100, |item| {
             seen.insert(item.to_vec());

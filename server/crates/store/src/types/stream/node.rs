@@ -166,7 +166,8 @@ fn put_varint(out: &mut Vec<u8>, mut number: u64) {
 
 #[inline]
 fn take_varint(rest: &mut &[u8]) -> u64 {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     while let Some((&byte, behind)) = rest.split_first() {
         *rest = behind;
         number |= u64::from(byte & 0x7f).wrapping_shl(shift);
@@ -202,7 +203,8 @@ impl<'a> Entry<'a> {
 
     /// The fields with their values.
     pub fn pairs(&self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> + use<'a> {
-        let (mut names, mut values) = (self.names, self.values);
+        let mut names = self.names;
+        let mut values = self.values;
         std::iter::from_fn(move || {
             let name = names.as_mut().unwrap_or(&mut values).next()?;
             Some((name, values.next()?))
@@ -283,7 +285,8 @@ impl Node {
 
     #[inline]
     fn take_id(&self, rest: &mut &[u8]) -> Id {
-        let (ms, seq) = (take_varint(rest), take_varint(rest));
+        let ms = take_varint(rest);
+        let seq = take_varint(rest);
         Id { ms: self.base.ms.wrapping_add(ms), seq: if ms == 0 { self.base.seq.wrapping_add(seq) } else { seq } }
     }
 

@@ -98,7 +98,8 @@ proptest! {
         ops in prop::collection::vec(op(), 1..120),
         bounds in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>()), 4),
     ) {
-        let (mut log, mut model) = (Log::default(), Vec::new());
+        let mut log = Log::default();
+        let mut model = Vec::new();
         for op in ops {
             apply(op, &mut log, &mut model);
             prop_assert_eq!(log.len(), model.len());

@@ -64,7 +64,8 @@ impl CompactZSet {
     }
 
     pub(super) fn find(&self, member: &[u8]) -> Option<FoundEntry> {
-        let (mut entries, mut rank) = (self.iter(), 0);
+        let mut entries = self.iter();
+        let mut rank = 0;
         loop {
             let offset = self.offset_of(&entries);
             let (score, candidate) = entries.next_encoded()?;
@@ -82,11 +83,13 @@ impl CompactZSet {
 
     /// Adds a member that is not present.
     pub(super) fn insert(&mut self, member: &[u8], score: f64) {
-        let (mut entries, mut offset) = (self.iter(), 0);
+        let mut entries = self.iter();
+        let mut offset = 0;
         while entries.next().is_some_and(|(candidate, other)| other < score || other == score && candidate < member) {
             offset = self.offset_of(&entries);
         }
-        let ((encoded, width), is_long) = (encode_score(score), member.len() >= LONG_MEMBER_LEN_MIN);
+        let (encoded, width) = encode_score(score);
+        let is_long = member.len() >= LONG_MEMBER_LEN_MIN;
         let head_len = if is_long { 5 } else { 1 };
         let entry = self.buf.resize_range(offset..offset, head_len + width + member.len());
         entry[0] = ((member.len().min(LONG_MEMBER_LEN_MIN) << 2) | (width / 2 - 1)) as u8;
@@ -105,7 +108,8 @@ impl CompactZSet {
 
     /// Calls `removed` for every member in `ranks`, then removes them. Returns how many were removed.
     pub(super) fn remove_ranks(&mut self, ranks: std::ops::Range<usize>, mut removed: impl FnMut(&[u8], f64)) -> usize {
-        let (mut entries, count) = (self.iter(), ranks.end.min(self.len).saturating_sub(ranks.start));
+        let mut entries = self.iter();
+        let count = ranks.end.min(self.len).saturating_sub(ranks.start);
         entries.by_ref().take(ranks.start).for_each(drop);
         let start = self.offset_of(&entries);
         entries.by_ref().take(count).for_each(|(member, score)| removed(member, score));

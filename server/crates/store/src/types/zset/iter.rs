@@ -83,7 +83,8 @@ impl<'a> TreeWalk<'a> {
         if rank >= set.len() {
             return walk;
         }
-        let (mut node, mut rest) = (set.tree().root(), rank);
+        let mut node = set.tree().root();
+        let mut rest = rank;
         loop {
             match node {
                 Node::Leaf(leaf) => {

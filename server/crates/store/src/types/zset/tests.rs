@@ -49,7 +49,8 @@ fn collect_owned(entries: Iter<'_>) -> Vec<(Vec<u8>, f64)> {
 fn apply(set: &mut ZSet, model: &mut Model, op: &Op, limits: &EncodingLimits) {
     match *op {
         Op::Insert(member, score) => {
-            let (member, score) = (member_name(member), f64::from(score));
+            let member = member_name(member);
+            let score = f64::from(score);
             let expected = match model.0.insert(member.clone(), score) {
                 None => Upserted::Added,
                 Some(old_score) if old_score != score => Upserted::Updated { old_score },
@@ -101,7 +102,8 @@ proptest! {
         low: i8, high: i8, start in 0usize..500, count in 0usize..300,
     ) {
         let limits = limits(entries);
-        let (mut set, mut model) = (ZSet::new(), Model::default());
+        let mut set = ZSet::new();
+        let mut model = Model::default();
         for op in &ops {
             apply(&mut set, &mut model, op, &limits);
         }
@@ -150,7 +152,8 @@ proptest! {
 fn a_large_set_keeps_its_order_through_growth_and_decay() {
     let seed = 7;
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (mut set, mut model) = (ZSet::new(), Model::default());
+    let mut set = ZSet::new();
+    let mut model = Model::default();
     let limits = EncodingLimits::default();
     for _ in 0..60_000 {
         let op = Op::Insert(rng.u16(..20_000), rng.i8(..));
@@ -243,7 +246,8 @@ fn bulk_removal_equals_single_removals() {
         set
     };
     for ranks in [0..2000, 100..2900, 1500..3000, 1..3000] {
-        let (mut at_once, mut one_by_one) = (filled(), filled());
+        let mut at_once = filled();
+        let mut one_by_one = filled();
         let mut removed = Vec::new();
         assert_eq!(at_once.remove_ranks(ranks.clone(), |member, _| removed.push(member.to_vec())), ranks.len());
         for member in &removed {
@@ -281,7 +285,8 @@ fn scores_at_the_bounds_of_each_width_keep_their_bits() {
     let near_powers = (0..64).flat_map(|bits| [-1.0, 0.0, 0.5, 1.0].map(|offset| (1_u64 << bits) as f64 + offset));
     for score in near_powers.chain([f64::INFINITY]).flat_map(|score| [score, -score]) {
         for len in [0, 62, 63, 64] {
-            let (mut set, member) = (ZSet::new(), vec![b'm'; len]);
+            let mut set = ZSet::new();
+            let member = vec![b'm'; len];
             set.insert(&member, score, &EncodingLimits::default());
             assert_eq!(set.score(&member).map(f64::to_bits), Some(score.to_bits()));
         }

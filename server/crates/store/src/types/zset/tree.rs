@@ -190,7 +190,8 @@ impl Tree {
 
     /// The id at a rank, counted from the lowest.
     pub(super) fn id_at(&self, rank: usize) -> Option<u32> {
-        let (mut node, mut rest) = (&self.root, rank);
+        let mut node = &self.root;
+        let mut rest = rank;
         loop {
             match node {
                 Node::Leaf(leaf) => return (rest < leaf.len()).then(|| leaf.get(rest).id),
@@ -342,7 +343,8 @@ impl Leaf {
     }
 
     fn append(&mut self, right: &Self) {
-        let (len, more) = (self.len(), right.len());
+        let len = self.len();
+        let more = right.len();
         self.scores[len..len + more].copy_from_slice(&right.scores[..more]);
         self.ids[len..len + more].copy_from_slice(&right.ids[..more]);
         self.len += right.len;

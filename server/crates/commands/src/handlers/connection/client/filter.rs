@@ -109,7 +109,8 @@ impl<'a> Condition<'a> {
             b"lib-name" => Self::LibName(value),
             b"lib-ver" => Self::LibVersion(value),
             b"db" => {
-                let (name, last) = (if is_negated { "NOT-DB" } else { "DB" }, DATABASES - 1);
+                let name = if is_negated { "NOT-DB" } else { "DB" };
+                let last = DATABASES - 1;
                 match usize::try_from(integer(name)?) {
                     Ok(db) if db <= last => Self::Db(db),
                     _ => return Err(CommandError::err(format_args!("{name} number should be between 0 and {last}"))),

@@ -223,7 +223,9 @@ impl RemoteUnblocks {
         if self.ended.is_cancelled() || ctx.session.modes.closes {
             return on_timeout.write(&mut ctx.reply);
         }
-        let (keys, timeout_ms, until) = (Vec::new(), Some(Self::TIMEOUT_MS), Some(self.ended));
+        let keys = Vec::new();
+        let timeout_ms = Some(Self::TIMEOUT_MS);
+        let until = Some(self.ended);
         ctx.block_with_spec(BlockSpec {
             keys,
             timeout_ms,
