@@ -32,6 +32,7 @@ fn bench_parser(criterion: &mut Criterion) {
         for depth in PIPELINE_DEPTHS {
             let bytes = encode_pipeline(command, depth);
             group.throughput(Throughput::Elements(depth));
+
             group.bench_with_input(BenchmarkId::from_parameter(depth), &bytes, |bencher, bytes| {
                 let mut parser = RequestParser::new(RequestLimits::default());
                 let mut args = Vec::new();

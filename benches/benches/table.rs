@@ -57,6 +57,7 @@ fn bench_single_key_access(criterion: &mut Criterion) {
     let keys = random_keys(KEYS);
     let mut group = criterion.benchmark_group("one of a million keys");
     group.throughput(Throughput::Elements(1));
+
     {
         let store = filled_store();
         let mut ks = keyspace(&store);
@@ -65,6 +66,7 @@ fn bench_single_key_access(criterion: &mut Criterion) {
         group.bench_function("get", |bencher| bencher.iter(|| black_box(get_len(&mut ks, next()))));
         group.bench_function("set", |bencher| bencher.iter(|| put(&mut ks, next())));
     }
+
     let map = filled_dashmap();
     let mut order = keys.iter().cycle();
     let mut next = || order.next().map_or(&b""[..], |key| key.as_bytes());
@@ -83,6 +85,7 @@ fn bench_inserts(criterion: &mut Criterion) {
     let keys: Vec<String> = (0..INSERTS).map(key).collect();
     let mut group = criterion.benchmark_group("insert into an empty table");
     group.throughput(Throughput::Elements(INSERTS as u64)).sample_size(10);
+
     group.bench_function("store", |bencher| {
         bencher.iter_batched(
             || Store::new(1),
@@ -95,6 +98,7 @@ fn bench_inserts(criterion: &mut Criterion) {
             BatchSize::LargeInput,
         );
     });
+
     group.bench_function("dashmap", |bencher| {
         bencher.iter_batched(
             DashMap::<Box<[u8]>, Box<[u8]>>::new,
@@ -115,8 +119,10 @@ fn bench_batched_reads(criterion: &mut Criterion) {
     let store = filled_store();
     let mut ks = keyspace(&store);
     let keys = random_keys(KEYS);
+
     let mut group = criterion.benchmark_group("a batch of 64 reads");
     group.throughput(Throughput::Elements(BATCH_LEN as u64));
+
     for prefetches in [false, true] {
         let name = if prefetches { "with prefetch" } else { "without prefetch" };
         let mut order = keys.chunks_exact(BATCH_LEN).cycle();

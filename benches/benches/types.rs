@@ -32,6 +32,7 @@ fn bench_lists(criterion: &mut Criterion) {
     for size in SIZES {
         let mut list = List::default();
         (0..size).for_each(|number| list.push_back(&member(number), &limits));
+
         // Popped again, so that the list keeps its size.
         criterion.bench_function(&format!("LPUSH and RPOP/{size}"), |bencher| {
             bencher.iter(|| {
@@ -39,6 +40,7 @@ fn bench_lists(criterion: &mut Criterion) {
                 black_box(list.pop_back(&limits))
             });
         });
+
         criterion.bench_with_input(BenchmarkId::new("LRANGE 100", size), &list, |bencher, list| {
             bencher.iter(|| list.iter_from(0).take(100).map(<[u8]>::len).sum::<usize>());
         });
@@ -55,6 +57,7 @@ fn bench_hashes(criterion: &mut Criterion) {
         for number in 0..size {
             hash.insert(&member(number), &member(number), NOW_MS, &limits);
         }
+
         let mut next = scattered_indexes(size);
         criterion.bench_function(&format!("HSET/{size}"), |bencher| {
             bencher.iter(|| hash.insert(&member(next()), &member(0), NOW_MS, &limits));
@@ -72,6 +75,7 @@ fn bench_sets(criterion: &mut Criterion) {
         for number in 0..size {
             set.add(&member(number), &limits);
         }
+
         let mut next = scattered_indexes(size);
         criterion.bench_function(&format!("SREM and SADD/{size}"), |bencher| {
             bencher.iter(|| {
@@ -92,6 +96,7 @@ fn bench_sorted_sets(criterion: &mut Criterion) {
         for number in 0..size {
             zset.insert(&member(number), number as f64, &limits);
         }
+
         let mut next = scattered_indexes(size);
         let mut score = 0.0;
         criterion.bench_function(&format!("ZADD of another score/{size}"), |bencher| {
@@ -100,6 +105,7 @@ fn bench_sorted_sets(criterion: &mut Criterion) {
                 black_box(zset.insert(&member(next()), score, &limits))
             });
         });
+
         criterion.bench_function(&format!("ZRANGE 100/{size}"), |bencher| {
             bencher.iter(|| {
                 let from = next().saturating_sub(100);

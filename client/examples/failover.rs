@@ -52,12 +52,15 @@ async fn measure_failover() -> Result<(), Error> {
         None => start_three_nodes(&mut own)?,
     };
     println!("nodes: {}", seeds.join(", "));
+
     // Nodes that the example has just started may need some time. Others must be reachable at once.
     let patience = if own.is_empty() { Duration::ZERO } else { JOIN_TIMEOUT };
     let client = connect(&seeds, patience).await?;
     wait_for_owners(&client, own.len()).await?;
+
     let seen = Arc::new(CallStats::default());
     let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(call_for_ever(client.clone(), Arc::clone(&seen)))).collect();
+
     let mut every_second = interval(Duration::from_secs(1));
     let mut errors = 0;
     let mut slowest_us = 0;
@@ -68,6 +71,7 @@ async fn measure_failover() -> Result<(), Error> {
         errors += failed;
         slowest_us = slowest.max(slowest_us);
         println!("{second:>3} s: {calls:>8} calls, {failed} errors, slowest {:?}", Duration::from_micros(slowest));
+
         if second == (seconds / 3).max(1)
             && let Some(mut node) = own.pop()
         {
@@ -75,6 +79,7 @@ async fn measure_failover() -> Result<(), Error> {
             println!("       killed a node");
         }
     }
+
     tasks.iter().for_each(tokio::task::JoinHandle::abort);
     println!("in all: {errors} errors, slowest call {:?}", Duration::from_micros(slowest_us));
     Ok(())
@@ -97,11 +102,13 @@ async fn call_for_ever(client: Client, seen: Arc<CallStats>) {
     loop {
         let key = format!("failover:{}", fastrand::u64(..KEYS));
         let cmd = if fastrand::bool() { Cmd::new("GET").arg(key) } else { Cmd::new("SET").arg(key).arg("value") };
+
         let asked_at = Instant::now();
         let outcome = client.cmd(cmd).await;
         let took_us = u64::try_from(asked_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         seen.slowest_us.fetch_max(took_us, Ordering::Relaxed);
         seen.calls.fetch_add(1, Ordering::Relaxed);
+
         if let Err(error) = outcome {
             if seen.errors.fetch_add(1, Ordering::Relaxed) == 0 {
                 println!("       {error}");
@@ -131,6 +138,7 @@ fn start_three_nodes(own: &mut Vec<SpawnedNode>) -> Result<Vec<String>, Error> {
     if !program.exists() {
         return Err(format!("{} is missing: cargo build first, or give --server PATH", program.display()).into());
     }
+
     let mut seeds: Vec<String> = Vec::new();
     for port in free_ports().take(3) {
         let addr = format!("127.0.0.1:{port}");
@@ -142,6 +150,7 @@ fn start_three_nodes(own: &mut Vec<SpawnedNode>) -> Result<Vec<String>, Error> {
         own.push(SpawnedNode(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?));
         seeds.push(addr);
     }
+
     if seeds.len() < 3 { Err("there are no free ports for three nodes".into()) } else { Ok(seeds) }
 }
 

@@ -78,6 +78,7 @@ async fn compare_strategies() -> Result<(), Error> {
     let database = Arc::clone(&origin);
     let names = Cache::new(client.clone()).table("shield", TTL).loader(move |id| Arc::clone(&database).query(id));
     let service = Arc::new(Service { origin, client, names });
+
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let addr = listener.local_addr()?;
     let app = Router::new()
@@ -86,14 +87,17 @@ async fn compare_strategies() -> Result<(), Error> {
         .route("/shield/{id}", get(get_through_table))
         .with_state(Arc::clone(&service));
     tokio::spawn(async move { axum::serve(listener, app).await });
+
     println!("nodes: {}; {REQUESTS_PER_S} requests/s, half of them for one product; TTL {TTL:?}", nodes.describe());
     println!(
         "        requests   queries   worst {QUERY_COUNT_INTERVAL:?}   of the hot key   median       p99          slowest"
     );
+
     for way in CACHING_STRATEGIES {
         warm_cache(addr, way).await?;
         service.origin.reset();
         let mut times = generate_load(addr, way).await?;
+
         let requests = times.len();
         let [median, p99, slowest] = quantiles(&mut times, [0.5, 0.99, 1.0]);
         let [queries, worst, hot] = service.origin.total_peak_and_hot_queries();
@@ -104,6 +108,7 @@ async fn compare_strategies() -> Result<(), Error> {
             slowest
         );
     }
+
     let counts = service.names.metrics().counts;
     println!("the shield counted: {counts:?}");
     Ok(())
@@ -195,6 +200,7 @@ async fn generate_load(addr: SocketAddr, way: &'static str) -> Result<Vec<Durati
             let mut http = HttpClient::connect(addr).await?;
             // The connections start at different times. Otherwise all would send their requests at the same moment.
             sleep(Duration::from_secs(1) * number / REQUESTS_PER_S).await;
+
             let mut pace = interval(Duration::from_secs(1) * CONNECTIONS / REQUESTS_PER_S);
             let mut times = Vec::new();
             while Instant::now() < until {
@@ -207,6 +213,7 @@ async fn generate_load(addr: SocketAddr, way: &'static str) -> Result<Vec<Durati
             Ok::<_, Error>(times)
         });
     }
+
     let mut times = Vec::new();
     while let Some(user) = users.join_next().await {
         times.append(&mut user??);

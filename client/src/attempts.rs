@@ -71,6 +71,7 @@ impl Attempts {
         if std::mem::take(&mut self.retries_via_main_port) {
             return topology.next_entry_node(None).cloned();
         }
+
         let owner = slot.and_then(|slot| topology.owner(slot));
         let is_usable = |owner: &Arc<NodeLink>| !topology.entry_nodes_forward || owner.is_responsive();
         match (owner, &self.avoid) {
@@ -112,6 +113,7 @@ impl Attempts {
                 _ => {}
             }
         }
+
         if error.may_have_executed() {
             inner.refresher.request();
             if !may_resend || matches!(error, ClientError::Convert(_)) || !inner.retry_budget.try_spend() {
@@ -124,11 +126,13 @@ impl Attempts {
         if matches!(error, ClientError::NotSent { .. }) && inner.mark_unreachable_if_all_refuse(&error) {
             return Err(self.final_error(error));
         }
+
         inner.refresher.request();
         self.retries += 1;
         let retries_via_main_port =
             slot.is_some() || matches!(error, ClientError::NotSent { .. } | ClientError::Timeout { .. });
         self.avoid = retries_via_main_port.then(|| link.addr.clone());
+
         // Make the first retry at once, unless the node replied with an error: such a condition needs time to pass.
         let at_once = self.retries == 1 && !matches!(error, ClientError::Server(_));
         Ok(if at_once { Duration::ZERO } else { BACKOFF.delay(self.retries - 1, &mut fastrand::Rng::new()) })
@@ -150,15 +154,18 @@ impl Attempts {
         if self.redirects > inner.config.redirects_max {
             return Err(ClientError::Redirects { count: self.redirects - 1, last: seed.to_string().into() });
         }
+
         if !asking {
             inner.with_topology(|topology| topology.set_owner(slot, &seed));
             inner.refresher.request();
         }
+
         self.avoid = None;
         if self.redirects > REDIRECTS_WITHOUT_BACKOFF && inner.with_topology(|topology| topology.entry_nodes_forward) {
             self.retries_via_main_port = true;
             return Ok(Duration::ZERO);
         }
+
         self.target = Some(inner.registry.link(&seed));
         self.asking = asking;
         let pause = self.redirects.saturating_sub(REDIRECTS_WITHOUT_BACKOFF);
@@ -195,6 +202,7 @@ impl Inner {
         {
             return resend == ResendRule::Always;
         }
+
         let ping = Cmd::new("PING");
         while Instant::now() < deadline && self.check_usable().is_ok() {
             match link.conn().request(Payload::One(&ping), deadline).await {

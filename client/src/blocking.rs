@@ -33,6 +33,7 @@ impl Inner {
             Routing::Any | Routing::Split => None,
         };
         self.wait_until_ready(deadline).await?;
+
         let deadline = deadline + block_timeout(cmd);
         let (value, loan) = self.call_on_dedicated_connection(cmd, cmd.resend_rule(), slot, started, deadline).await?;
         loan.give_back();
@@ -70,6 +71,7 @@ impl Inner {
             let loan = self.blocking.borrow(&link.addr, &self.runtime)?;
             let conn = loan.conn().ok_or(ClientError::Closed)?;
             trace::record_attempt(&link);
+
             let both = [&*ASKING, cmd];
             let payload = if attempts.take_asking() { Payload::Many(&both) } else { Payload::One(cmd) };
             let sent_at = Instant::now();
@@ -85,11 +87,13 @@ impl Inner {
                     return Err(ClientError::MaybeExecuted { node: link.name(), reason: LinkError::ShutDown });
                 }
             };
+
             link.metrics.record(
                 cmd.command_table_index(),
                 sent_at.elapsed(),
                 outcome.as_ref().is_ok_and(Outcome::is_ok),
             );
+
             let reply = match outcome {
                 Ok(Outcome::One(value)) => Ok(value),
                 Ok(Outcome::Many(mut values)) => values.pop().ok_or(ClientError::Closed),
@@ -106,6 +110,7 @@ impl Inner {
                 },
                 Err(error) => error,
             };
+
             let pause =
                 attempts.retry_delay_or_error(self, resend == ResendRule::Always, slot, &link, error.clone())?;
             if Instant::now() + pause >= deadline {

@@ -58,6 +58,7 @@ impl Inner {
             if !pause.is_zero() {
                 self.wait_before_retry(pause).await;
             }
+
             match self.attempt(cmd, slot, &mut attempts, Instant::now(), deadline).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(failed)) => (link, error) = failed,
@@ -96,6 +97,7 @@ impl Inner {
         // Apply `attempt_timeout` only to small commands that can always be resent. Others may take until the deadline.
         let is_brief = cmd.resend_rule() == ResendRule::Always && cmd.encoded_len() < LARGE_REQUEST_BYTES;
         let until = if is_brief { deadline.min(now + self.config.attempt_timeout) } else { deadline };
+
         let both;
         let payload = if asking {
             both = [&*ASKING, cmd];
@@ -103,10 +105,12 @@ impl Inner {
         } else {
             Payload::One(cmd)
         };
+
         let outcome = self.send(link, payload, until).await;
         let took = now.elapsed();
         link.metrics.record(cmd.command_table_index(), took, outcome.as_ref().is_ok_and(Outcome::is_ok));
         self.note_if_silent(link, &outcome, took);
+
         match outcome {
             Ok(Outcome::One(value)) => reply_to_result(value),
             Ok(Outcome::Many(mut values)) => reply_to_result(values.pop().unwrap_or(Value::Null)),
@@ -142,6 +146,7 @@ impl Inner {
             })
             .await;
         }
+
         let conn = link.conn();
         let outcome = conn.request(payload, until).await;
         match outcome {

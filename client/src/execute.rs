@@ -53,12 +53,14 @@ impl Inner {
         if cmd.is_blocking() {
             return self.execute_blocking(cmd, started, deadline).await;
         }
+
         let routing = cmd.routing(self.database())?;
         if matches!(routing, Routing::Slot(_))
             && let Some(value) = self.execute_locally(cmd)
         {
             return reply_to_result(value);
         }
+
         self.wait_until_ready(deadline).await?;
         match routing {
             Routing::Slot(slot)
@@ -89,12 +91,14 @@ impl Inner {
         if self.is_closed() || self.config.link.db != 0 {
             return None;
         }
+
         let mut request = Vec::new();
         cmd.encode_to(&mut request);
         let mut reply = Vec::new();
         if !local.execute(cmd.name(), &request, &mut reply) {
             return None;
         }
+
         let decoded = ReplyDecoder::new(self.config.link.limits.clone()).decode(&reply);
         let value = decoded.ok().and_then(|decoded| decoded.value);
         // Turn an incomplete reply into an error. `None` would make the caller send the executed command again.
@@ -123,6 +127,7 @@ impl Inner {
             }
             entries.push(entry);
         }
+
         let mut pending: Vec<usize> = (0..entries.len())
             .filter(|place| !alone.contains(place) && entries.get(*place).is_some_and(|entry| entry.result.is_none()))
             .collect();
@@ -134,11 +139,13 @@ impl Inner {
                 entries[place].result = Some(Err(error.clone()));
             }
         }
+
         for place in alone.into_iter().chain([entries.len()]) {
             let mut before = Vec::from_iter(pending.drain(..pending.partition_point(|other| *other < place)));
             while !before.is_empty() {
                 before = self.send_pending(&mut entries, before, deadline).await;
             }
+
             if let Some(entry) = entries.get_mut(place) {
                 let began = Instant::now();
                 entry.result = Some(Box::pin(self.execute(entry.cmd, started, deadline)).await);
@@ -147,6 +154,7 @@ impl Inner {
                 }
             }
         }
+
         entries.into_iter().map(|entry| entry.result.unwrap_or(Err(ClientError::Closed))).collect()
     }
 
@@ -174,6 +182,7 @@ impl Inner {
             let batch = || group.places.iter().filter_map(|place| entries.get(*place));
             let cmds: Vec<&Cmd> =
                 batch().flat_map(|entry| entry.is_asking.then(|| &*ASKING).into_iter().chain([entry.cmd])).collect();
+
             // `attempt_timeout` applies only to small requests that can always be resent. All others may wait until the
             // call's deadline.
             let is_brief = Payload::Many(&cmds).encoded_len() < LARGE_REQUEST_BYTES;
@@ -182,12 +191,14 @@ impl Inner {
             } else {
                 deadline
             };
+
             async move {
                 let outcome = self.send(&group.link, Payload::Many(&cmds), until).await;
                 (outcome, until.duration_since(now), now.elapsed())
             }
         });
         let outcomes = join_all(sent).await;
+
         let mut again = Vec::new();
         let mut pause = Duration::ZERO;
         for (group, (outcome, after, latency)) in groups.into_iter().zip(outcomes) {
@@ -201,15 +212,18 @@ impl Inner {
                 }
                 Err(refusal) => (Vec::new(), refusal_error(&name, refusal)),
             };
+
             // Drop the replies to ASKING.
             let mut is_wanted = group
                 .places
                 .iter()
                 .flat_map(|place| entries[*place].is_asking.then_some(false).into_iter().chain([true]));
             replies.retain(|_| is_wanted.next() == Some(true));
+
             let resends = resend_rules(entries, group.places.get(replies.len()..).unwrap_or_default());
             let is_gone = resends.values().any(|resend| *resend == ResendRule::IfNodeIsGone)
                 && self.may_resend(ResendRule::IfNodeIsGone, &group.link, &error, deadline).await;
+
             let mut replies = replies.into_iter();
             for place in group.places {
                 let Some(entry) = entries.get_mut(place) else {
@@ -217,6 +231,7 @@ impl Inner {
                 };
                 let reply = replies.next().map_or_else(|| Err(error.clone()), reply_to_result);
                 group.link.metrics.record(entry.cmd.command_table_index(), latency, reply.is_ok());
+
                 let may_resend = resends.get(&place).is_some_and(|resend| {
                     *resend == ResendRule::Always || *resend == ResendRule::IfNodeIsGone && is_gone
                 });
@@ -226,6 +241,7 @@ impl Inner {
                 }
             }
         }
+
         // Restore the pipeline's order, which grouping by node has mixed up.
         again.sort_unstable();
         if !pause.is_zero() {
@@ -250,6 +266,7 @@ impl Inner {
             }
             Err(error) => error,
         };
+
         let verdict = entry.attempts.retry_delay_or_error(self, may_resend, entry.slot, link, error.clone());
         match verdict {
             Ok(pause) if Instant::now() + pause < deadline => Some(pause),
@@ -271,10 +288,12 @@ impl Inner {
         let topology = self.topology();
         // Use replicas only if the whole pipeline is read-only: a read must see the pipeline's earlier writes.
         let reads_replicas = self.reads_replicas() && entries.iter().all(|entry| entry.cmd.is_read_only());
+
         for place in pending {
             let Some(entry) = entries.get_mut(*place) else {
                 continue;
             };
+
             let owner = entry.slot.and_then(|slot| topology.owner(slot)).map(Arc::as_ptr);
             let is_redirected = entry.attempts.is_redirected();
             let replica = entry.slot.filter(|_| reads_replicas && entry.attempts.is_first());
@@ -288,6 +307,7 @@ impl Inner {
                 Some(link)
             });
             entry.is_asking = entry.attempts.take_asking();
+
             let Some(link) = target else {
                 entry.result = Some(Err(ClientError::Closed));
                 continue;
@@ -310,10 +330,12 @@ impl Inner {
         let split = cmd.split()?;
         let (cmds, positions): (Vec<Cmd>, Vec<Vec<usize>>) = split.parts.into_iter().unzip();
         let replies = self.execute_batch(&cmds, started, deadline).await;
+
         let mut merged = MergedReplies { sum: 0, places: vec![Value::Null; split.keys] };
         for (reply, positions) in replies.into_iter().zip(positions) {
             merged.add(split.merge, reply?, &positions)?;
         }
+
         Ok(match split.merge {
             Merge::Positions => Value::Array(merged.places),
             Merge::Sum => Value::Integer(merged.sum),

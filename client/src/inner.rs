@@ -69,10 +69,12 @@ impl Inner {
         config.link.cluster_id = Arc::default();
         let refresher = Arc::<RefreshTrigger>::default();
         config.link.observers.push(refresher.clone());
+
         let runtime = Arc::<TaskSpawner>::default();
         let registry = NodeRegistry::new(&config, runtime.clone());
         let seeds = config.seeds.iter().map(|seed| registry.link(seed)).collect();
         let topology = Topology::cluster(&[], seeds, false, |seed| registry.link(seed));
+
         Self {
             blocking: Arc::new(BlockingPool::new(&config)),
             selector: ReadSelector::new(config.read_policy),

@@ -58,9 +58,11 @@ impl BlockingPool {
         let before = idle.len();
         idle.retain(Conn::is_up);
         self.count.fetch_sub(before - idle.len(), Ordering::Relaxed);
+
         if let Some(place) = idle.iter().position(|conn| conn.addr() == addr) {
             return Ok(PooledConn { pool: self.clone(), conn: Some(idle.swap_remove(place)) });
         }
+
         if self.count.load(Ordering::Relaxed) >= self.count_max {
             // Closes an idle connection to another node to make room.
             if idle.pop().is_none() {
@@ -69,6 +71,7 @@ impl BlockingPool {
             }
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
+
         self.count.fetch_add(1, Ordering::Relaxed);
         let conn = Conn::new(addr.clone(), self.link_config.clone(), runtime.clone());
         Ok(PooledConn { pool: self.clone(), conn: Some(conn) })

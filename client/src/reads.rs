@@ -64,6 +64,7 @@ impl Inner {
         let Some(first) = links.get(chosen).filter(|link| link.is_responsive()) else {
             return self.call_with_retries(cmd, Some(slot), started, deadline).await;
         };
+
         self.retry_budget.deposit();
         let read = self.read_from_node(first, cmd, started, deadline);
         let outcome = match &self.hedger {
@@ -85,6 +86,7 @@ impl Inner {
                 raced.into_inner()
             }
         };
+
         match outcome {
             Ok(value) => Ok(value),
             Err((link, error)) => self.retry_call(cmd, Some(slot), Attempts::default(), link, error, deadline).await,

@@ -73,8 +73,10 @@ impl Inner {
         if self.is_closed() {
             return Err(ClientError::Closed);
         }
+
         // If the runtime of the refresh task has ended, the task restarts in the caller's runtime.
         self.start_refreshing()?;
+
         let started = Instant::now();
         let mut state = self.watch_state();
         let known = timeout_at(deadline.into(), state.wait_for(|state| !matches!(state, State::Unknown))).await;
@@ -104,6 +106,7 @@ impl RefreshTask {
         let interval = inner.config.refresh_interval;
         let mut pause = if inner.is_ready() { interval } else { Duration::ZERO };
         drop(inner);
+
         let mut failures = 0;
         let mut failing_since = None;
         loop {
@@ -111,6 +114,7 @@ impl RefreshTask {
             let Some(inner) = self.0.upgrade().filter(|inner| !inner.is_closed()) else {
                 return;
             };
+
             match discover_topology(&inner, failing_since.get_or_insert_with(Instant::now).elapsed()).await {
                 Ok(topology) => {
                     inner.on_topology_received(topology);
@@ -160,6 +164,7 @@ pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration)
         }
         Err(failures) => failures,
     };
+
     let is_silent = |(_, error): &(_, ClientError)| match error {
         ClientError::NotSent { reason: LinkError::Io { kind, .. }, .. } => {
             *kind != std::io::ErrorKind::ConnectionRefused
@@ -167,12 +172,14 @@ pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration)
         error => !matches!(error, ClientError::NotSent { reason: LinkError::OtherCluster, .. }),
     };
     let may_change = failing_for >= SILENCE_BEFORE_CLUSTER_SWITCH || !failures.iter().any(is_silent);
+
     for (link, error) in failures.iter().filter(|_| may_change) {
         if !matches!(error, ClientError::NotSent { reason: LinkError::OtherCluster, .. })
             || !inner.config.seeds.contains(&link.addr)
         {
             continue;
         }
+
         let unpinned = LinkConfig { cluster_id: Arc::default(), observers: Vec::new(), ..inner.config.link.clone() };
         let conn = Conn::new(link.addr.clone(), Arc::new(unpinned), inner.runtime.clone());
         if let Ok((id, learnt)) = fetch_cluster_id_and_slots(&conn, inner.config.link.connect_timeout * 2).await
@@ -186,6 +193,7 @@ pub(crate) async fn discover_topology(inner: &Arc<Inner>, failing_for: Duration)
             return Ok(build_topology(inner, learnt, inner.registry.link(&link.addr)));
         }
     }
+
     Err(failures.pop().map_or(ClientError::Closed, |(_, error)| error))
 }
 
@@ -195,6 +203,7 @@ async fn fetch_topology_from_any_node(inner: &Arc<Inner>) -> Result<Topology, Ve
     let mut asked = JoinSet::new();
     let mut failures = Vec::new();
     let limit = inner.config.link.connect_timeout * 2;
+
     loop {
         if let Some(next) = remaining.next() {
             asked.spawn(async move { (fetch_cluster_id_and_slots(next.conn(), limit).await, next) });
@@ -219,12 +228,14 @@ fn nodes_to_query(inner: &Inner) -> Vec<Arc<NodeLink>> {
     let mut named: Vec<Arc<NodeLink>> = topology.entries.iter().chain(&topology.nodes).cloned().collect();
     fastrand::shuffle(&mut named);
     named.sort_by_key(|link| !link.is_up());
+
     let seeds = inner.config.seeds.iter().map(|seed| inner.registry.link(seed));
     for link in named.into_iter().chain(seeds).chain(inner.registry.all()) {
         if !candidates.iter().any(|known| Arc::ptr_eq(known, &link)) {
             candidates.push(link);
         }
     }
+
     // Nodes that could not be reached recently come last.
     candidates.sort_by_key(|link| link.is_down());
     candidates
@@ -242,6 +253,7 @@ async fn fetch_cluster_id_and_slots(conn: &Conn, limit: Duration) -> Result<(Opt
             Err(refusal) => Err(refusal_error(conn.name(), refusal)),
         }
     };
+
     let id = cluster_id_in(&request(cluster_id_request()).await?);
     let mut learnt = SlotsReply::NoCluster;
     for command in ["RONDACHE", "CLUSTER"] {
@@ -271,6 +283,7 @@ fn build_topology(inner: &Inner, learnt: SlotsReply, node: Arc<NodeLink>) -> Top
                      allow +rondache|slots, or +cluster|slots on other servers"
                 );
             }
+
             // Use the other seeds as substitutes for this node only if its cluster id is known. Without the id the
             // client cannot check that they serve the same keys.
             let has_id = !inner.config.link.cluster_id.lock().is_empty();
@@ -278,15 +291,18 @@ fn build_topology(inner: &Inner, learnt: SlotsReply, node: Arc<NodeLink>) -> Top
             return Topology::single(node.clone(), others.map(|seed| inner.registry.link(seed)).collect());
         }
     };
+
     let seeds = || inner.config.seeds.iter();
     let listed = || ranges.iter().flat_map(|range| [&range.owner].into_iter().chain(&range.replicas));
     let entry_nodes_forward = inner.update_has_main_ports(listed().any(|node| node.main_port.is_some()));
+
     let mut entries: Vec<Arc<NodeLink>> = Vec::new();
     let mut add = |seed: HostPort| {
         if !entries.iter().any(|known| known.addr == seed) {
             entries.push(inner.registry.link(&seed));
         }
     };
+
     if entry_nodes_forward {
         let is_listed = |seed: &HostPort| listed().any(|node| node.addr.port == seed.port);
         seeds().filter(|seed| !is_listed(seed)).cloned().for_each(&mut add);
@@ -297,5 +313,6 @@ fn build_topology(inner: &Inner, learnt: SlotsReply, node: Arc<NodeLink>) -> Top
             add(node.addr.clone());
         }
     }
+
     Topology::cluster(&ranges, entries, entry_nodes_forward, |seed| inner.registry.link(seed))
 }

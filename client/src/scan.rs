@@ -127,6 +127,7 @@ impl Client {
             options.extend([b"MATCH".to_vec(), pattern]);
         }
         options.extend([b"COUNT".to_vec(), bytes_of(count.max(1))]);
+
         let cursor = Bytes::from_static(b"0");
         let walk = ScanCursor { client: self.clone(), name, key, options, cursor, nodes, ended: false };
         Scan { found: VecDeque::new(), state: State::Idle(Box::new(walk)) }
@@ -147,11 +148,13 @@ impl ScanCursor {
                 Err(error) => return Err(error),
             }
         };
+
         let Value::Array(parts) = reply else {
             return Err(ConvertError::new("page of a walk", &reply).into());
         };
         let [cursor, found] =
             <[Value; 2]>::try_from(parts).map_err(|parts| ConvertError::new("page of a walk", &Value::Array(parts)))?;
+
         self.cursor = Bytes::from_value(cursor)?;
         if &self.cursor[..] == b"0" {
             self.ended = match &mut self.nodes {
@@ -171,6 +174,7 @@ impl ScanCursor {
         let inner = &self.client.inner;
         let limit = self.client.deadline;
         let until = Instant::now() + limit;
+
         if matches!(self.nodes, NodesToScan::Unknown) {
             inner.wait_until_ready(until).await?;
             let topology = inner.topology();
@@ -178,6 +182,7 @@ impl ScanCursor {
             let own_keys_only = topology.is_cluster && !topology.entry_nodes_forward;
             self.nodes = if own_keys_only { NodesToScan::Each(topology.all_owners().into()) } else { NodesToScan::Any };
         }
+
         let NodesToScan::Each(nodes) = &self.nodes else {
             return self.client.cmd(cmd).await;
         };
@@ -185,6 +190,7 @@ impl ScanCursor {
             // No slot has an owner, so there are no keys.
             return Ok(Value::Array(vec![Value::Bulk(Bytes::from_static(b"0")), Value::Array(Vec::new())]));
         };
+
         match inner.send(node, Payload::One(&cmd), until).await {
             Ok(Outcome::One(value)) => reply_to_result(value),
             Ok(Outcome::Many(_)) => Err(ClientError::Closed),
@@ -217,6 +223,7 @@ impl<T: FromValue + Send + 'static> Stream for Scan<T> {
             if let Some(found) = self.found.pop_front() {
                 return Poll::Ready(Some(Ok(found)));
             }
+
             match std::mem::replace(&mut self.state, State::Done) {
                 State::Done => return Poll::Ready(None),
                 State::Idle(walk) if walk.ended => return Poll::Ready(None),

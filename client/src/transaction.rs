@@ -90,6 +90,7 @@ impl Inner {
         let framed = MultiExec::new();
         let mut attempts = Attempts::default();
         self.retry_budget.deposit();
+
         loop {
             self.check_usable().map_err(|error| attempts.final_error(error))?;
             let target = self.with_topology(|topology| attempts.next_target(topology, slot));
@@ -98,6 +99,7 @@ impl Inner {
             if attempts.take_asking() {
                 all.insert(0, &ASKING);
             }
+
             let now = Instant::now();
             let outcome = self.send(&link, Payload::Transaction(&all), deadline).await;
             link.metrics.record(
@@ -105,6 +107,7 @@ impl Inner {
                 now.elapsed(),
                 outcome.as_ref().is_ok_and(Outcome::is_ok),
             );
+
             let error = match outcome {
                 Ok(Outcome::Many(replies)) => match unpack_exec_reply(replies) {
                     Ok(replies) => return Ok(replies),
@@ -114,6 +117,7 @@ impl Inner {
                 Ok(Outcome::Failed(failure)) => request_error(&link.name(), &failure, now.elapsed()),
                 Err(refusal) => refusal_error(&link.name(), refusal),
             };
+
             let resend = cmds.iter().map(Cmd::resend_rule).min().unwrap_or(ResendRule::Always);
             let may_resend = self.may_resend(resend, &link, &error, deadline).await;
             let pause = attempts.retry_delay_or_error(self, may_resend, slot, &link, error.clone())?;

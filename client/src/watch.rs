@@ -57,6 +57,7 @@ impl Client {
         let Routing::Slot(slot) = cmd.routing(self.inner.database())? else {
             return Err(RequestError::Arguments("WATCH".into()).into());
         };
+
         loop {
             let (_, loan) = self
                 .inner
@@ -109,6 +110,7 @@ impl Client {
             let Some(new) = change(typed) else {
                 return Ok(None);
             };
+
             let cmd = Cmd::new("SET").arg(&key).arg(&new);
             let cmd = match &old {
                 Some(old) => cmd.arg("IFEQ").arg(old),
@@ -144,10 +146,12 @@ impl Watch {
         let mut cmds = Vec::new();
         commands.move_to(&mut cmds);
         self.check_same_slot(&cmds)?;
+
         let framed = MultiExec::new();
         let outcome = self.send(Payload::Transaction(&framed.wrap(&cmds))).await.and_then(|replies| {
             if matches!(replies.last(), Some(Value::Null)) { Ok(None) } else { unpack_exec_reply(replies).map(Some) }
         });
+
         let replies = match outcome {
             Ok(replies) => {
                 if let Some(conn) = self.loan.conn() {
@@ -161,6 +165,7 @@ impl Watch {
             Err(error) if error.is_retry_safe() => None,
             Err(error) => return Err(error),
         };
+
         replies.map(|replies| C::all(commands.results(&mut replies_to_results(replies)))).transpose()
     }
 

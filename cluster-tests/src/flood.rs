@@ -54,6 +54,7 @@ impl Flood {
     /// Stops the clients after their present requests, and returns the results.
     pub async fn finish(self) -> FloodStats {
         self.stop.store(true, Ordering::Relaxed);
+
         let mut all = FloodStats::default();
         for client in self.clients {
             match client.await {
@@ -85,6 +86,7 @@ async fn send_pipelines(
 ) -> Result<(), WireError> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut conn = Conn::open(addr).await?;
+
     while !stop.load(Ordering::Relaxed) {
         conn.send(|out| {
             for _ in 0..PIPELINE_DEPTH {
@@ -97,6 +99,7 @@ async fn send_pipelines(
             }
         })
         .await?;
+
         for _ in 0..PIPELINE_DEPTH {
             match conn.read().await? {
                 Value::Error(text) => seen.record_error(String::from_utf8_lossy(&text)),

@@ -74,6 +74,7 @@ impl ClientResults {
         if other.slowest > self.slowest {
             (self.slowest, self.slowest_command) = (other.slowest, other.slowest_command);
         }
+
         for (counter, count) in other.increments {
             *self.increments.entry(counter).or_default() += count;
         }
@@ -117,6 +118,7 @@ impl Load {
                 seen
             })
         };
+
         let clients = addrs.iter().flat_map(|&addr| (0..clients).map(move |index| (addr, index)));
         let clients = clients.map(|(addr, index)| of(addr, format!("{name}{addr}-{index}"))).collect();
         Self { stop, progress, clients }
@@ -158,12 +160,14 @@ async fn run_mixed_workload(
             return seen;
         }
     };
+
     let mut round: u64 = 0;
     while !stop.load(Ordering::Relaxed) {
         progress.pace().await;
         round += 1;
         let at = round / 6 % KEYS_PER_CLIENT;
         let command = ["SET", "GET", "INCR", "LPUSH", "HSET", "DEL"][(round % 6) as usize];
+
         let began = Instant::now();
         let result = send_and_record(&mut conn, &mut seen, command, &name, at, round).await;
         let took = began.elapsed();
@@ -171,6 +175,7 @@ async fn run_mixed_workload(
             (seen.slowest, seen.slowest_command) = (took, command);
         }
         progress.record_step();
+
         match result {
             Ok(()) => seen.answered += 1,
             Err(error) => {
@@ -237,6 +242,7 @@ async fn send_and_record(
 /// A write fails.
 pub async fn fill(addr: SocketAddr, prefix: &str, count: u64, value_len: usize) -> Result<(), WireError> {
     const DEPTH: u64 = 200;
+
     let mut conn = Conn::open(addr).await?;
     let mut next = 0;
     while next < count {
@@ -249,6 +255,7 @@ pub async fn fill(addr: SocketAddr, prefix: &str, count: u64, value_len: usize) 
             }
         })
         .await?;
+
         for _ in next..end {
             if let Value::Error(text) = conn.read().await? {
                 return Err(WireError::Refused(String::from_utf8_lossy(&text).into_owned()));
@@ -270,6 +277,7 @@ pub async fn count_missing_or_changed(
     value_len: usize,
 ) -> Result<u64, WireError> {
     const DEPTH: u64 = 200;
+
     let mut conn = Conn::open(addr).await?;
     let mut next = 0;
     let mut wrong = 0;
@@ -281,6 +289,7 @@ pub async fn count_missing_or_changed(
             }
         })
         .await?;
+
         for index in next..end {
             let reply = conn.read().await?;
             if let Value::Error(text) = &reply {
@@ -306,6 +315,7 @@ fn value_of(index: u64, len: usize) -> String {
 pub async fn mismatches_with_acknowledged(addr: SocketAddr, seen: &ClientResults) -> Result<Vec<String>, WireError> {
     let mut conn = Conn::open(addr).await?;
     let mut found = Vec::new();
+
     for (counter, &acknowledged) in &seen.increments {
         let reply = conn.call(&[b"GET", counter.as_bytes()]).await?;
         let value = reply.as_bytes().and_then(|text| std::str::from_utf8(text).ok()?.parse::<i64>().ok());
@@ -313,17 +323,20 @@ pub async fn mismatches_with_acknowledged(addr: SocketAddr, seen: &ClientResults
             found.push(format!("{counter}: {value:?} after {acknowledged} acknowledged increments"));
         }
     }
+
     for (list, &acknowledged) in &seen.pushes {
         let reply = conn.call(&[b"LLEN", list.as_bytes()]).await?;
         if reply != Value::Integer(acknowledged) {
             found.push(format!("{list}: {reply:?} after {acknowledged} acknowledged pushes"));
         }
     }
+
     for (key, value) in &seen.values {
         let reply = conn.call(&[b"GET", key.as_bytes()]).await?;
         if reply.as_bytes() != Some(value.as_bytes()) {
             found.push(format!("{key}: {reply:?} instead of {value:?}"));
         }
     }
+
     Ok(found)
 }

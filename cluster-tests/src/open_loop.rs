@@ -109,15 +109,18 @@ impl OpenLoop {
         let mut tasks = Vec::new();
         let count = (addrs.len() * schedule.connections) as u64;
         let progress = Arc::new(Progress::new(count as usize));
+
         for index in 0..count {
             let stream = TcpStream::connect(addrs[index as usize % addrs.len()]).await?;
             stream.set_nodelay(true)?;
             let (read, write) = stream.into_split();
+
             let window = Arc::new(parking_lot::Mutex::new(WindowStats::default()));
             let (due, dues) = mpsc::channel(UNANSWERED_MAX);
             let interval = Duration::from_nanos(1_000_000_000 * count / schedule.rate.max(1));
             let asker =
                 RequestSender { schedule: schedule.clone(), interval, due, stop: stop.clone(), sent: sent.clone() };
+
             tasks.push(tokio::spawn(asker.run(write, index)));
             tasks.push(tokio::spawn({
                 let progress = progress.clone();
@@ -129,6 +132,7 @@ impl OpenLoop {
             }));
             windows.push(window);
         }
+
         Ok(Self { stop, sent, progress, windows, tasks })
     }
 
@@ -178,6 +182,7 @@ impl RequestSender {
         let value = vec![b'v'; self.schedule.value_len];
         let mut out = Vec::new();
         let mut due = Instant::now();
+
         while !self.stop.load(Ordering::Relaxed) {
             ticks.tick().await;
             out.clear();
@@ -190,12 +195,14 @@ impl RequestSender {
                 } else {
                     push_request(&mut out, &[b"SET", key.as_bytes(), &value]);
                 }
+
                 if self.due.send((due, is_read)).await.is_err() {
                     return;
                 }
                 self.sent.fetch_add(1, Ordering::Relaxed);
                 due += self.interval;
             }
+
             if !out.is_empty() && write.write_all(&out).await.is_err() {
                 return;
             }
@@ -218,6 +225,7 @@ async fn record_replies(
             return;
         };
         progress.record_step();
+
         let mut window = window.lock();
         match reply {
             Value::Error(text) => {

@@ -88,8 +88,10 @@ mod tests {
         while progress.wanted.load(SeqCst) == u64::MAX {
             tokio::task::yield_now().await;
         }
+
         progress.record_step();
         assert!(!waiting.is_finished());
+
         progress.record_step();
         waiting.await.unwrap();
         assert_eq!(progress.steps_done(), 3);

@@ -31,6 +31,7 @@ fn measure_hit_ratio(mut link: redis::Connection) -> f64 {
     let mut rng = fastrand::Rng::with_seed(1);
     let mut noise = vec![0; 8 << 20];
     rng.fill(&mut noise);
+
     let mut misses = 0;
     for _ in 0..READS / 32 {
         let numbers = Vec::from_iter((0..32).map(|_| (40_000.0 * rng.f64().powi(4)) as usize));
@@ -38,12 +39,14 @@ fn measure_hit_ratio(mut link: redis::Connection) -> f64 {
         let mut writes = redis::pipe();
         numbers.iter().for_each(|number| _ = reads.get(format!("item:{number}")));
         let found: Vec<Option<Vec<u8>>> = reads.query(&mut link).expect("no error");
+
         for (number, _) in numbers.iter().zip(found).filter(|(_, value)| value.is_none()) {
             writes.set(format!("item:{number}"), &noise[number * 200..][..4000]);
             misses += 1;
         }
         writes.cmd("PING").exec(&mut link).expect("no error");
     }
+
     1.0 - f64::from(misses) / READS as f64
 }
 
@@ -52,18 +55,22 @@ fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
     let start = |count| ClusterProcess::start(count, &["--maxmemory", "32mb", "--threads", "1"]);
     let mut three = start(3);
     assert!(advice(&three.nodes[0])["lacking"].as_str().is_some_and(|it| it.starts_with("Not enough data yet")));
+
     let now = measure_hit_ratio(three.nodes[0].connect());
     let report = advice(&three.nodes[1]);
     assert!((predicted_hit_ratio(&report, "now") - now).abs() < 0.002, "{now}: {report}");
+
     let node = three.nodes[2].addr().to_string();
     let text = programs::run(Command::new(binary()).args(["advise", "--node", &node]), b"").stdout;
     let text = String::from_utf8_lossy(&text);
     assert!(text.contains("A fourth node would raise hits from") && text.contains("item:*"), "{text}");
+
     three.nodes[2].wait_until("has the metrics", |node| {
         node.admin_get("/metrics")
             .is_ok_and(|(_, text)| text.contains("rondache_predicted_hit_ratio{size=\"one_more\"} 0."))
     });
     drop(three);
+
     let real = measure_hit_ratio(start(4).nodes[0].connect());
     assert!(real > now + 0.02 && (predicted_hit_ratio(&report, "one_more") - real).abs() < 0.02, "{real}: {report}");
 }
@@ -447,14 +454,17 @@ fn token_shows_its_users_names_only_and_ends_with_the_password() {
         (0..400).for_each(|number| call::<()>(&mut link, &format!("SET {prefix}:{number} hidden-value")));
         call::<()>(&mut link, &format!("SHIELD SET {prefix}:"));
     }
+
     call::<()>(&mut link, "CONFIG SET slowlog-log-slower-than 0");
     call::<()>(&mut link, "MSET secret:1 hidden-value");
     call::<()>(&mut link, "ACL SETUSER ann on >pw ~public:* +get +shield|list");
     call::<()>(&mut link, "ACL SETUSER default >root");
+
     for path in ["overview", "advice", "keys", "key?name=public:1"] {
         assert_eq!(console_request(admin, &format!("GET /api/{path}"), "").0, 401, "{path}");
     }
     assert_eq!(["/", "/livez", "/readyz"].map(|path| console_request(admin, &format!("GET {path}"), "").0), [200; 3]);
+
     // The credentials are `ann:no` and `ann:pw` in Base64.
     assert_eq!(console_request(admin, "POST /api/session", "Basic YW5uOm5v").0, 401);
     let session: Value =
@@ -462,6 +472,7 @@ fn token_shows_its_users_names_only_and_ends_with_the_password() {
     let get = |path: &str| {
         console_request(admin, &format!("GET /api/{path}"), &format!("Bearer {}", session["token"].as_str().unwrap()))
     };
+
     for (status, body) in ["advice", "keys", "key?name=public:1"].map(get) {
         assert!(
             status == 200 && body.contains("public:") && !body.contains("secret") && !body.contains("hidden-value"),
@@ -469,6 +480,7 @@ fn token_shows_its_users_names_only_and_ends_with_the_password() {
         );
     }
     assert_eq!(get("key?name=secret:1").0, 403);
+
     call::<()>(&mut link, "ACL SETUSER ann +@all -config");
     assert!(get("keys").1.contains(r#""rules":[]"#));
     call::<()>(&mut link, "ACL SETUSER ann resetpass >other");

@@ -87,22 +87,26 @@ async fn proxy_connection(attacker: SharedAttacker, dialer: TcpStream, target: S
     let mut dialled = Vec::new();
     let mut carried = [0; 2];
     let mut attacks = 0;
+
     loop {
         let mut read = [0, 1].map(|_| Vec::with_capacity(64 * 1024));
         let [dialer, accepter] = &mut ends;
         let [of_dialer, of_accepter] = &mut read;
         let from = tokio::select! { _ = dialer.read_buf(of_dialer) => 0, _ = accepter.read_buf(of_accepter) => 1 };
+
         dialled.extend_from_slice(&read[0]);
         let is_handshake = carried[from] < HANDSHAKE_LEN_MIN;
         carried[from] += read[from].len();
         let attack = attacker.lock().record_and_tamper(&mut read[from], is_handshake);
         attacks += usize::from(attack.is_some());
+
         let to = &mut ends[if matches!(attack, Some(Attack::Reflect)) { from } else { 1 - from }];
         let has_ended = read[from].is_empty() || to.write_all(&read[from]).await.is_err();
         if has_ended || matches!(attack, Some(Attack::Cut)) && to.shutdown().await.is_err() {
             break;
         }
     }
+
     let mut attacker = attacker.lock();
     attacker.closed += attacks;
     attacker.connections.push((target, dialled));
@@ -143,6 +147,7 @@ async fn start_intercepted_cluster(network: &Network, attacker: &SharedAttacker)
     for machine in 0..2 {
         let addr = SocketAddr::new(network.addr(machine), ports::find_free());
         intercept(attacker.clone(), own, (addr.ip(), addr.port() + BUS_OFFSET).into()).await.expect("a free port");
+
         let join = nodes.first().map(|first| format!("--join {own}:{}", first.port())).unwrap_or_default();
         let line = format!(
             "--cluster-secret {PLAINTEXT_MARKER}{PLAINTEXT_MARKER} --node-name {PLAINTEXT_MARKER}{machine} --advertise {own} --protected-mode no \
@@ -151,6 +156,7 @@ async fn start_intercepted_cluster(network: &Network, attacker: &SharedAttacker)
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         nodes.push(NodeProcess::start_with(network.command(machine, &binary()), addr, &arguments));
     }
+
     wait_until_slot_tables_agree(&mut nodes);
     nodes
 }
@@ -184,10 +190,12 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
             ));
         }
     };
+
     let attacker = SharedAttacker::default();
     let mut nodes = start_intercepted_cluster(&network, &attacker).await;
     let key = PLAINTEXT_MARKER.as_bytes();
     let piece = PLAINTEXT_MARKER.repeat(WRITE_LEN / PLAINTEXT_MARKER.len());
+
     let mut writes = 0;
     for attack in [Attack::FlipBit, Attack::Repeat, Attack::Cut, Attack::Reflect, Attack::Replace] {
         // Write through each node. At the key's owner the attack hits the replication stream, otherwise the forwarded
@@ -200,6 +208,7 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
             node.wait_until(&format!("closed its link after {attack:?}"), |_| attacker.lock().closed == writes);
         }
     }
+
     let connections = attacker.lock().connections.clone();
     let hellos = connections.iter().filter_map(|(target, recorded)| {
         let (_, len) = frame::decode(recorded, HELLO_LEN_MAX).ok()??;
@@ -207,14 +216,17 @@ async fn attacker_between_nodes_reads_nothing_and_changes_nothing() {
     });
     let hellos: Vec<_> = hellos.collect();
     assert!(hellos.len() >= writes);
+
     let id = nodes[0].cluster_id().and_then(|id| u128::from_str_radix(&id, 16).ok());
     for (target, hello) in hellos {
         assert!(replay(target, hello).await.ends_with(&Refusal::WrongSecret { mine: id.map(ClusterId) }.to_frame()));
     }
+
     for node in &nodes {
         let value = Conn::open(node.addr()).await.expect("it listens").call(&[b"GET", key]).await.expect("it serves");
         assert!(value.as_bytes() == Some(piece.repeat(writes).as_bytes()), "each write ran once, unchanged");
     }
+
     let accepted = gossip_datagram_count(&nodes, "received");
     assert!(gossip_datagram_count(&nodes, "refused") > 0);
     let attacker = attacker.lock();

@@ -84,12 +84,14 @@ fn long_values_that_need_many_times_the_memory_are_imported_and_loaded() {
     let page = |key: u32| String::from_iter((0..180).map(|part| compressible_value(key + part % 20)));
     let source = NodeProcess::start_standalone(&[]);
     pipeline_for_keys::<()>(&mut source.connect(), 0..600, |key| Cmd::set(key, page(key)));
+
     let arguments = ["--maxmemory", "32mb", "--maxmemory-policy", "noeviction"];
     let mut node = NodeProcess::start_standalone(&arguments);
     let from = format!("redis://{}", source.addr());
     let to = node.addr().to_string();
     let import = Command::new(binary()).args(["import", &from, "--node", &to]).output().expect("it runs");
     assert!(import.status.success(), "{import:?}");
+
     call::<()>(&mut node.connect(), "SAVE");
     node.kill();
     node.start_again(&arguments.map(String::from));
@@ -142,11 +144,13 @@ fn pages_are_freed_when_values_grow_and_some_small_ones_stay() {
         fastrand::Rng::with_seed(seed.into()).fill(&mut bytes);
         bytes
     };
+
     let as_string: fn(u32, Vec<u8>) -> Cmd = Cmd::set;
     for store in [as_string, |key, value| Cmd::hset(key, "field", value)] {
         let mut node = NodeProcess::start_standalone(&["--maxmemory", "64mb"]);
         let mut link = node.connect();
         pipeline_for_keys::<()>(&mut link, 0..80_000, |key| store(key, bytes(key, 400)));
+
         for round in 1..=16 {
             pipeline_for_keys::<()>(&mut link, 0..4000, |key| redis::cmd("TOUCH").arg(key * 20).clone());
             pipeline_for_keys::<()>(&mut link, round * 100_000..round * 100_000 + 1000, |key| {
@@ -154,6 +158,7 @@ fn pages_are_freed_when_values_grow_and_some_small_ones_stay() {
             });
             pipeline_for_keys::<()>(&mut link, round * 100_000..round * 100_000 + 1000, Cmd::get);
         }
+
         node.wait_until("has few gaps", |node| info_number(node, "allocator_frag_bytes") < 8 * MIB);
         assert!(info_number(&node, "active_defrag_hits") > 0 && info_number(&node, "used_memory") > 56 * MIB);
         let kept: u32 = pipeline_for_keys::<u32>(&mut link, 0..4000, |key| Cmd::exists(key * 20)).iter().sum();

@@ -10,6 +10,7 @@ fn console_works_in_a_browser() {
         env::var_os("TEST_NODE_MODULES").map(PathBuf::from).or_else(|| programs::skip_for_missing("playwright-core"));
     let found = ["node", "chromium-headless-shell"].map(programs::find);
     let (Some(modules), [Some(node), Some(_)]) = (modules, found) else { return };
+
     // Chromium aborts its requests when another test adds a network interface. So it gets a network of its own.
     // Without root it runs in the common network, to which no test can add an interface then.
     let script =

@@ -53,20 +53,25 @@ async fn embedded_client_uses_the_network_only_for_other_nodes_keys() {
     let mut cluster = ClusterProcess::start(2, &[]);
     let outside = client_of(cluster.nodes[0].addr()).await;
     write_keys(&outside, "outside").await;
+
     let node = start_embedded_node(&cluster);
     cluster.wait_settled(3);
     let inside = embedded_client(&node).await;
     wait_until("the client to know all nodes", || inside.nodes().len() == 3).await;
+
     write_keys(&inside, "inside").await;
     assert_all_keys_readable(&inside, "outside").await;
     assert_all_keys_readable(&outside, "inside").await;
+
     let own = node.redirect_addrs()[0].to_string();
     let sent = requests_per_node(&inside);
     assert!(sent.iter().all(|(addr, requests)| *addr != own || *requests == 0), "{own}: {sent:?}");
+
     // About two thirds of the requests go to the other nodes. The range allows for uneven shares.
     let requests: u64 = sent.iter().map(|(_, requests)| requests).sum();
     let all = 2 * u64::from(KEYS);
     assert!((all / 2..all * 5 / 6).contains(&requests), "{requests} of {all}: {sent:?}");
+
     node.shutdown();
     tokio::task::spawn_blocking(|| node.wait()).await.expect("no panic");
 }
@@ -79,13 +84,16 @@ async fn death_of_another_node_causes_no_error_in_the_service() {
     let inside = embedded_client(&node).await;
     wait_until("the client to know all nodes", || inside.nodes().len() == 3).await;
     write_keys(&inside, "k").await;
+
     let load = Load::start(&inside);
     load.wait_for_more_calls().await;
     cluster.nodes[1].kill();
     wait_until("the client to know of the death", || inside.nodes().len() == 2).await;
     load.wait_for_more_calls().await;
+
     load.stop().await.assert_no_errors();
     assert_all_keys_readable(&inside, "k").await;
+
     node.shutdown();
     tokio::task::spawn_blocking(|| node.wait()).await.expect("no panic");
 }

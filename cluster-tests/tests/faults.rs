@@ -193,11 +193,13 @@ async fn nodes_without_a_writable_log_serve_requests() {
         nodes.push(start_via_shell_script(script, &arguments));
     }
     tokio::task::block_in_place(|| wait_until_slot_tables_agree(&mut nodes));
+
     let mut conn = Conn::open(nodes[1].addr()).await.expect("the node accepts connections");
     for index in 0..200 {
         let key = format!("key:{index}");
         conn.call(&[b"SET", key.as_bytes(), b"value"]).await.expect("every node serves");
     }
+
     tokio::task::block_in_place(|| {
         for node in &mut nodes {
             node.terminate();

@@ -29,11 +29,13 @@ fn wait_for_blocked(cluster: &mut ClusterProcess, count: usize) {
 #[test]
 fn waiting_clients_keep_their_turns_and_scripts_stay_known_when_a_node_joins() {
     const QUEUES: usize = 40;
+
     let mut cluster = ClusterProcess::start(2, &[]);
     let mut control = cluster.nodes[0].connect_raw();
     let mut waiting = Vec::new();
     let digest = control.query_text("EVAL return(redis.sha1hex('return(7)')) 0");
     control.assert_reply(&format!("EVAL return(7) 0|EVALSHA {digest} 0"), ":7|:7|");
+
     for turn in 0..4 {
         for queue in 0..QUEUES {
             let mut client = cluster.nodes[turn % 2].connect_raw();
@@ -42,14 +44,17 @@ fn waiting_clients_keep_their_turns_and_scripts_stay_known_when_a_node_joins() {
         }
         wait_for_blocked(&mut cluster, waiting.len());
     }
+
     cluster.add();
     wait_until_slot_tables_agree(&mut cluster.nodes);
     wait_for_blocked(&mut cluster, waiting.len());
+
     (0..QUEUES).for_each(|queue| control.assert_reply(&format!("RPUSH q{queue} t0 t1 t2 t3"), ":4|"));
     for (mut client, turn) in waiting {
         client.read_until("|t");
         client.expect(&turn.to_string());
     }
+
     cluster.nodes[2]
         .wait_until("knows the script", |node| node.connect_raw().query_text(&format!("EVALSHA {digest} 0")) == "7");
 }
@@ -62,9 +67,11 @@ fn three_nodes_look_like_one_server() {
     let other = &cluster.nodes[1];
     let mut client = entry.connect_raw();
     let mut redirected = Wire::connect(entry.redirect_addr());
+
     other.connect_raw().assert_reply("CONFIG SET slowlog-log-slower-than 0", "+OK|");
     client.assert_reply("CLIENT SETNAME shop", "+OK|");
     (0..300).for_each(|key| client.assert_reply(&format!("SET page:{key} v|SET other:{key} v"), "+OK|+OK|"));
+
     let log = other.connect_raw().query_text("SLOWLOG GET 100");
     let addr = client.clone_stream().local_addr().expect("an address");
     let found = [
@@ -88,6 +95,7 @@ fn single_node_names_what_a_cluster_will_refuse() {
         ("COPY a b DB 1", "COPY (needs a single node"),
         ("SWAPDB 1 2", "SWAPDB (needs a single node"),
     ];
+
     let run = |node: &NodeProcess, lines: &str| {
         let mut client = node.connect_raw();
         client.send(&format!("CLIENT SETNAME shop|{lines}|PING"));
@@ -98,11 +106,13 @@ fn single_node_names_what_a_cluster_will_refuse() {
             node.wait_until(text, |node| node.status()[list].to_string().contains(text));
         }
     };
+
     let mut cluster = ClusterProcess::start(1, &[]);
     let single = &mut cluster.nodes[0];
     run(single, "SELECT 1|MGET a b|MULTI|DEL a b|EXEC|RENAME {t}a {t}b|KEYS *|SELECT 8|RENAME a b");
     refused.iter().for_each(|(lines, _)| run(single, lines));
     wait_for_all(single, "growth");
+
     let status = single.status();
     assert!(status["growth"]["obstacles"].as_array().is_some_and(|all| all.len() == 4), "{status}");
     assert!(status["growth"].to_string().contains("in database 1 a cluster would run, but isolate"), "{status}");
@@ -112,6 +122,7 @@ fn single_node_names_what_a_cluster_will_refuse() {
     cluster.wait_settled(2);
     assert!(cluster.nodes[0].log().contains("the cluster refuses"));
     cluster.nodes[0].connect_raw().assert_reply("CONFIG RESETSTAT", "+OK|");
+
     // Also run the script without keys, so that it runs on node 1. With the key `a` it may run on either node.
     run(&cluster.nodes[1], "EVAL return(redis.call('GET','b')) 0");
     refused.iter().for_each(|(lines, _)| run(&cluster.nodes[1], lines));
@@ -162,14 +173,17 @@ fn former_member_that_must_wait_does_not_take_the_place_of_a_node_that_restarts(
         node.start_again(&[]);
         node.wait_until("is alone", |node| count(node) > before);
     };
+
     cluster.nodes.iter_mut().rev().for_each(stop);
     restart_alone(&mut cluster.nodes[0]);
     cluster.nodes[0].connect_raw().assert_reply(&["SET a 1|RENAME a b"; 12].join("|"), &"+OK|".repeat(24));
+
     cluster.restart(1);
     cluster.nodes[1].wait_until("waits", |node| node.log().contains("must wait"));
     stop(&mut cluster.nodes[0]);
     cluster.nodes[1].leave_alone_for(Duration::from_secs(3));
     assert!(!cluster.nodes[1].log().contains("starting the cluster again"));
+
     restart_alone(&mut cluster.nodes[0]);
     cluster.nodes[0].connect_raw().assert_reply("RENAME b a", "+OK|");
 }
@@ -206,6 +220,7 @@ fn forward_with_delay(mut from: TcpStream, mut to: TcpStream, not_before: Instan
             _ = sender.send((Instant::now() + Duration::from_millis(75), buf[..len].to_vec()));
         }
     });
+
     thread::spawn(move || {
         for (due, bytes) in receiver {
             while let Some(rest) = due.max(not_before).checked_duration_since(Instant::now()) {
@@ -230,6 +245,7 @@ fn start_high_latency_node(seed: Option<&NodeProcess>, relays: Arc<Mutex<Relays>
     let port = ports::find_free();
     let relay = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let advertised = format!("--advertise=127.0.0.1:{port}@{}", relay.local_addr().expect("an address").port());
+
     thread::spawn(move || {
         for outer in relay.incoming().map_while(Result::ok) {
             let Ok(inner) = TcpStream::connect((Ipv4Addr::LOCALHOST, port + ports::BUS_OFFSET)) else { continue };
@@ -240,6 +256,7 @@ fn start_high_latency_node(seed: Option<&NodeProcess>, relays: Arc<Mutex<Relays>
             forward_with_delay(inner, outer, not_before);
         }
     });
+
     let join = seed.map(|seed| format!("--join={}", seed.addr()));
     let patience = "--suspicion-timeout=5s".to_owned();
     NodeProcess::start_on(port, &Vec::from_iter([advertised, patience].into_iter().chain(join)))
@@ -287,9 +304,11 @@ fn move_that_has_waited_since_before_the_first_join_loses_no_element() {
     let mut workers = [(); 40].map(|()| cluster.nodes[0].connect_raw());
     workers.iter_mut().zip(0..).for_each(|(worker, at)| worker.send(&format!("BRPOPLPUSH s{at} d{} 0", 7 * at)));
     wait_for_blocked(&mut cluster, workers.len());
+
     cluster.nodes[0].connect_raw().assert_reply("RONDACHE ADMIT", "+OK|");
     cluster.add();
     wait_until_slot_tables_agree(&mut cluster.nodes);
+
     let mut control = cluster.nodes[0].connect_raw();
     for (worker, at) in workers.iter_mut().zip(0..) {
         control.assert_reply(&format!("RPUSH s{at} job"), ":1|");

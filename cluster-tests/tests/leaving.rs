@@ -36,6 +36,7 @@ fn others_stay_ready_while_a_node_leaves_and_say_when_the_next_may() {
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let [first, second, leaving] = &mut cluster.nodes[..] else { unreachable!() };
     first.wait_until("is healthy", |node| http_status(node, "/healthz") == Some(200));
+
     leaving.terminate();
     leaving.wait_until("is not ready", |node| http_status(node, "/readyz") == Some(503));
     let mut was_unhealthy = false;
@@ -44,6 +45,7 @@ fn others_stay_ready_while_a_node_leaves_and_say_when_the_next_may() {
         was_unhealthy |= http_status(first, "/healthz") == Some(503);
         was_unhealthy && http_status(first, "/healthz") == Some(200)
     });
+
     assert!(leaving.wait().success());
     let status = Command::new(binary()).args(["status", "--wait", "--node", &second.addr().to_string()]).output();
     assert!(status.expect("the binary starts").status.success());

@@ -105,10 +105,12 @@ fn small_writes_evict_few_large_collections_for_a_replica() {
     let large = &cluster.nodes[0];
     let small = &cluster.nodes[1];
     configure(small, "maxmemory", "32mb");
+
     let is_owned = |&tag: &u32| run_for_each_key(large, tag..tag + 1, set).is_ok() && owned_key_count(large) > 0;
     let tag = (0..100).find(is_owned).expect("the node owns half of the slots");
     run_for_each_key(large, 0..10_000, |push| Cmd::rpush(format!("{{{tag}}}{}", push / 25), VALUE))
         .expect("keys to evict");
+
     let before = owned_key_count(large);
     run_for_each_key(large, 0..1000, |_| Cmd::append(tag, &VALUE[..1000])).expect("there are keys to evict");
     let after = owned_key_count(large);
@@ -137,14 +139,17 @@ fn full_node_that_cannot_evict_gets_further_replicas_only_when_it_has_room() {
     let mut cluster =
         ClusterProcess::start(2, &["--replicas", "0", "--maxmemory-policy", "noeviction", "--compression", "no"]);
     run_for_each_key(&cluster.nodes[0], 0..16_000, set).expect("there is no limit");
+
     let limit = memory_info(&cluster.nodes[1], "used_memory") + 8 * MIB;
     configure(&cluster.nodes[1], "maxmemory", &limit.to_string());
     configure(&cluster.nodes[0], "replicas", "1");
+
     // Wait until node 0 has all keys. Both nodes receive their replicas at the same pace, so node 1 would have all keys
     // too if it ignored its limit.
     let has_all = |node: &NodeProcess| memory_info(node, "used_memory") > 16_000 * VALUE.len() as u64;
     cluster.nodes[0].wait_until("has all keys", |node| has_all(node));
     assert!(is_within_memory_limit(&cluster.nodes[1], limit + IN_FLIGHT_BYTES));
+
     configure(&cluster.nodes[1], "maxmemory", "0");
     cluster.nodes[1].wait_until("has all keys", |node| has_all(node));
 }
@@ -160,6 +165,7 @@ fn used_memory_equals_the_allocators_figure_after_slots_have_moved() {
     let mut cluster = start(2, &[]);
     run_for_each_key(&cluster.nodes[0], 0..15_000, set).expect("there is no limit");
     let before = memory_info(&cluster.nodes[0], "used_memory");
+
     cluster.add();
     cluster.wait_settled(3);
     for node in &mut cluster.nodes {

@@ -62,10 +62,12 @@ fn password_changes_in_three_steps_without_a_restart() {
         ClusterProcess::start(2, &[CLUSTER_SECRET_ARGS[0], CLUSTER_SECRET_ARGS[1], "--requirepass-file", &path]);
     let accepted =
         |node: &NodeProcess| ["old", "new"].map(|word| node.connect_raw().query_text(&format!("AUTH {word}")) == "OK");
+
     for (lines, expected) in [("old\nnew\n", [true, true]), ("new\n", [false, true])] {
         fs::write(&file, lines).unwrap();
         cluster.nodes[0].reload_config();
         assert_eq!(accepted(&cluster.nodes[0]), [true, true]);
+
         cluster.nodes[1].reload_config();
         for node in &mut cluster.nodes {
             node.wait_until("accepts the file's passwords", |node| accepted(node) == expected);

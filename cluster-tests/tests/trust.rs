@@ -69,6 +69,7 @@ async fn joining_node_serves_no_client_before_it_has_the_password() {
     let secret = ["--cluster-secret", secret.trim()];
     let mut first = start(&[&["--requirepass", "hush"], &secret[..]].concat());
     first.wait_ready();
+
     let seed = first.addr().to_string();
     let second = start(&[&["--join", &seed], &secret[..]].concat());
     let mut client = loop {
@@ -81,14 +82,17 @@ async fn joining_node_serves_no_client_before_it_has_the_password() {
             Ok(reply) => panic!("served without the password: {reply:?}"),
         }
     };
+
     client.call(&[b"AUTH", b"hush"]).await.expect("the cluster's password");
     client.call(&[b"SET", b"key", b"value"]).await.expect("it serves");
     let told = client.call(&[b"CONFIG", b"GET", b"cluster-secret"]).await.expect("it answers");
     assert!(!format!("{told:?}").contains("secret"), "{told:?}");
+
     // All members get the change.
     client.call(&[b"CONFIG", b"SET", b"requirepass", b"quiet"]).await.expect("it is live");
     let mut elsewhere = Conn::open(first.addr()).await.expect("it listens");
     while elsewhere.call(&[b"AUTH", b"quiet"]).await.is_err() {}
+
     let logs = first.log_tail() + &second.log_tail();
     assert!(!logs.contains("hush") && !logs.contains("quiet"), "{logs}");
 }
@@ -112,10 +116,12 @@ fn secrets_and_seeds_do_not_open_the_client_port_to_other_machines() {
             ));
         }
     };
+
     let addr = SocketAddr::new(network.addr(0), 6379);
     let arguments = to_strings(&["--cluster-secret", "a secret of some length", "--join", "127.0.0.1:1"]);
     let mut node = NodeProcess::start_with(network.command(0, &binary()), addr, &arguments);
     node.wait_until("listens", |node| TcpStream::connect(node.addr()).is_ok());
+
     let mut told = String::new();
     TcpStream::connect(addr).and_then(|mut client| client.read_to_string(&mut told)).expect("it says why");
     assert!(told.starts_with("-DENIED ") && told.contains("--requirepass"), "{told}");
@@ -128,6 +134,7 @@ async fn secret_changes_while_clients_work() {
         .await
         .expect_err("a step is missing");
     assert!(refused.to_string().contains("cluster-second-secret"), "{refused}");
+
     let clients = Load::start(&[nodes[0].addr(), nodes[1].addr()], 4);
     for (first, second) in [(OLD_SECRET, NEW_SECRET), (NEW_SECRET, OLD_SECRET), (NEW_SECRET, "")] {
         for node in &nodes {
@@ -136,10 +143,12 @@ async fn secret_changes_while_clients_work() {
             clients.wait_for_replies(500).await;
         }
     }
+
     let seen = clients.finish().await;
     assert!(seen.errors.is_empty() && seen.wrong.is_empty(), "{seen}");
     assert_eq!(load::mismatches_with_acknowledged(nodes[0].addr(), &seen).await.expect("it serves"), [""; 0]);
     wait_until_slot_tables_agree(&mut nodes);
+
     let mut stranger = start(&["--cluster-secret", OLD_SECRET, "--join", &nodes[0].addr().to_string()]);
     stranger.wait_until("was refused", |node| node.log_tail().contains("its cluster-secret"));
     assert!(!nodes[0].log_tail().contains("the-secret"));
@@ -160,9 +169,11 @@ async fn member_is_locked_out_when_its_secret_leaves_the_file() {
     ]);
     let mut nodes = [first, second];
     wait_until_slot_tables_agree(&mut nodes);
+
     fs::write(&file, NEW_SECRET).expect("a file");
     nodes[0].wait_until("has read the file", |node| node.log_tail().contains("its secrets are in force"));
     run_commands(&nodes[1], "CONFIG SET requirepass intruder").await.expect("it serves its own clients");
+
     let is_alone =
         |node: &NodeProcess| node.admin_get("/cluster").is_ok_and(|(_, body)| body.contains(r#""live_members":1"#));
     nodes[0].wait_until("is alone", is_alone);
@@ -188,6 +199,7 @@ async fn users_outlast_a_restart_unless_their_configuration_is_edited() {
     run_commands(&node, "AUTH first|ACL DELUSER former|ACL SETUSER app on >p|CONFIG SET requirepass live")
         .await
         .expect("it serves");
+
     for (configured, valid) in [("first", "live"), ("edited", "edited"), ("edited", "edited")] {
         node.terminate();
         node.wait();
@@ -196,10 +208,12 @@ async fn users_outlast_a_restart_unless_their_configuration_is_edited() {
         run_commands(&node, &format!("AUTH {valid}|AUTH app p")).await.expect("the latest passwords");
         assert!(is_wrong_login(&node, "first").await && is_wrong_login(&node, "former p").await);
     }
+
     node.kill();
     fs::write(node.cluster_file().with_extension("catalog"), "garbage").expect("the node's directory is there");
     node.start_again(&[]);
     assert!(!node.wait().success());
+
     node.start_again(&to_strings(&["--new-cluster"]));
     node.wait_ready();
     assert!(is_wrong_login(&node, "app p").await);
@@ -211,16 +225,19 @@ async fn latest_users_win_although_a_node_with_older_ones_starts_first() {
     let mut nodes = ClusterProcess::start(2, &["--cluster-secret", OLD_SECRET]).nodes;
     run_commands(&nodes[0], "CONFIG SET requirepass hush|ACL SETUSER former on >p").await.expect("it serves");
     nodes.iter_mut().for_each(|node| wait_until_saved_catalog_contains(node, "former"));
+
     nodes[0].kill();
     run_commands(&nodes[1], "AUTH hush|ACL DELUSER former|CONFIG SET requirepass later|SHIELD SET last:")
         .await
         .expect("it serves");
     wait_until_saved_catalog_contains(&mut nodes[1], "last:");
     nodes[1].kill();
+
     nodes[0].start_again(&arguments);
     nodes[0].wait_until("has started the cluster again", |node| node.cluster_id().is_some());
     nodes[1].start_again(&arguments);
     wait_until_saved_catalog_contains(&mut nodes[0], "last:");
+
     for node in &nodes {
         run_commands(node, "AUTH later").await.expect("the latest users");
         assert!(is_wrong_login(node, "former p").await);

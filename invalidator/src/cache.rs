@@ -48,6 +48,7 @@ impl<'a> Cache<'a> {
                 builder = builder.tls_name(name);
             }
         }
+
         let cache = Self { config, client: builder.build().await? };
         cache.check_no_overlap_with_kept_keys().await?;
         for template in config.tables.values().flat_map(|table| &table.keys) {
@@ -123,6 +124,7 @@ impl<'a> Cache<'a> {
                 ),
             });
         }
+
         let is_tag = source.contains("tag:") || source.contains("conj:");
         if !is_tag && self.client.cmd(Cmd::new("SHIELD").arg("GET").arg(&template.head)).await? == Value::Null {
             // A rule for the empty prefix would also cover sessions and locks.
@@ -167,11 +169,13 @@ impl<'a> Cache<'a> {
                 template.sent.fetch_add(1, Relaxed);
                 template.found.fetch_add(found, Relaxed);
             }
+
             if began.elapsed() < REPLICA_ACK_TIME_MAX {
                 metrics::DELETIONS.add(keys.len() as u64);
                 return Ok(());
             }
         }
+
         Err(Error::SlowReplicas)
     }
 

@@ -113,6 +113,7 @@ impl<'a> ChangeStream<'a> {
                     oids.iter().try_for_each(|oid| self.add_changed_rows(&mut batch, *oid, None))?
                 }
             }
+
             if batch.keys.len() >= BATCH_TARGET_BYTES || !self.stream.has_message() {
                 batch.keys.shrink_to_fit();
                 return Ok(batch);
@@ -125,10 +126,12 @@ impl<'a> ChangeStream<'a> {
         let (Some(transaction), Some(relation)) = (&mut self.transaction, self.relations.get(&oid)) else {
             return Err(Error::Protocol("row"));
         };
+
         match rows {
             Some((rows, is_update)) if !relation.is_opaque => relation.append_keys(rows, is_update, batch),
             _ => batch.prefixes.extend(relation.prefixes.iter().filter(|prefix| transaction.prefixes.insert(prefix))),
         }
+
         if batch.commits.xids.last() != Some(&transaction.xid) {
             batch.commits.xids.push(transaction.xid);
             // A standby's replay position is always the end of a record. So any position after the commit record's
@@ -149,6 +152,7 @@ impl<'a> ChangeStream<'a> {
                 .await?;
             tables = self.configured_tables_of(oid).await?;
         }
+
         let index_of = |column| identity.iter().find(|(name, _)| *name == column).map(|found| found.1).ok_or(column);
         for table in tables {
             relation.prefixes.extend(table.prefixes.iter().map(String::as_str));

@@ -55,6 +55,7 @@ pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresC
             &grant,
         ),
     ];
+
     let found = primary.query_row::<4>(&format!("SELECT {}", faults.map(|(condition, _)| condition).join(","))).await?;
     let script = found.iter().zip(faults).filter(|(found, _)| *found == "t").map(|(_, (_, text))| text.to_owned());
     Ok(Findings { script: script.collect(), ..Findings::default() })
@@ -79,6 +80,7 @@ pub(crate) fn oid_of(name: &str) -> String {
 pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Findings> {
     let mut findings = Findings::default();
     let publication = &config.postgres.publication;
+
     // Require all kinds of changes. Reject `publish_via_partition_root`, which hides the TRUNCATE of a partition. From
     // version 18 on, UPDATE fails if the replica identity has a generated column that is not published.
     let sql = format!(
@@ -94,6 +96,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
     );
     let [has_generated, version, is_complete, is_ours, others, is_broad, is_unbounded] =
         primary.query_row(&sql).await?;
+
     if is_unbounded == "t" {
         findings.script.push(
             "-- A stopped invalidator would fill the disk. Set `allow-unbounded-log`, or a limit for all slots:\n\
@@ -101,6 +104,7 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
                 .to_owned(),
         );
     }
+
     let others = if is_broad == "t" && is_complete != "t" { "whole schemas" } else { &others };
     let generated = if has_generated == "t" { ", publish_generated_columns = stored" } else { "" };
     let options =
@@ -111,12 +115,14 @@ pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Fin
         findings.add_sql_comment("The publication must have all kinds of changes.");
         findings.script.push(format!("{verb} PUBLICATION \"{publication}\" {word} {options};"));
     }
+
     for (name, table) in &config.tables {
         let mut shape = check_table(primary, name, table, publication, &mut findings).await?;
         shape.head +=
             &format!(" {version} {:?}", Vec::from_iter(table.keys.iter().map(|key| (&key.source, &key.watched))));
         findings.shapes.insert(name.clone(), shape);
     }
+
     if is_ours != "t" && others != "{}" && findings.script.iter().any(|line| !line.starts_with("--")) {
         findings.script.retain(|line| line.starts_with("--"));
         findings.add_sql_comment(&format!(
@@ -143,6 +149,7 @@ async fn check_table(
 ) -> Result<Shape> {
     let literal = escape_literal(name);
     let mut shape = Shape::default();
+
     // A table's entry in pg_type gets a new version when the table is renamed.
     let sql = format!(
         "SELECT c.oid::regclass, c.oid, t.xmin, relkind = 'p', c.oid IN (SELECT indrelid FROM pg_index WHERE indisprimary AND indimmediate)
@@ -161,11 +168,13 @@ async fn check_table(
         return Ok(shape);
     };
     shape.head = format!("{oid} {version}");
+
     let sql = format!(
         "SELECT attname FROM pg_attribute
          WHERE attrelid = {oid} AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum"
     );
     let logged = primary.query::<1>(&sql).await?.into_flattened();
+
     let comments_before = findings.script.len();
     let columns = BTreeSet::from_iter(table.keys.iter().flat_map(Template::columns));
     if let Some(column) = columns.iter().find(|column| !logged.iter().any(|name| name == *column)) {
@@ -179,11 +188,13 @@ async fn check_table(
             "Give {name} a primary key that is not deferrable. In a publication its new partitions refuse UPDATE otherwise."
         ));
     }
+
     let list = |escape: fn(&str) -> String| Vec::from_iter(columns.iter().copied().map(escape)).join(", ");
     let sql = include_str!("tables.sql")
         .replace("$publication", &escape_literal(publication))
         .replace("$table", &oid)
         .replace("$columns", &format!("ARRAY[{}]::name[]", list(escape_literal)));
+
     let mut steps = String::new();
     let mut unpublished = BTreeSet::new();
     for [part, oid, is_logged, has_identity, full_would_harm, is_partial, began_empty, links, file, columns] in
@@ -200,6 +211,7 @@ async fn check_table(
         } else if has_identity != "t" {
             steps += &format!("ALTER TABLE {part} REPLICA IDENTITY FULL; ");
         }
+
         if is_partial == "t" {
             steps += &format!("ALTER PUBLICATION \"{publication}\" DROP TABLE ONLY {part}; ");
         }
@@ -208,6 +220,7 @@ async fn check_table(
         }
         shape.parts.insert(oid, Part { began_empty: began_empty == "t", links, file, columns });
     }
+
     steps.extend(
         unpublished.iter().map(|table| format!("ALTER PUBLICATION \"{publication}\" ADD TABLE ONLY {table}; ")),
     );

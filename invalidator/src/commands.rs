@@ -35,6 +35,7 @@ fn print(line: &str) -> Result<()> {
 pub(crate) async fn check(config: &Config) -> Result<()> {
     let servers = Servers::find(&config.postgres).await?;
     let primary = &mut servers.open_primary().await?;
+
     let script = [servers.problems(), check::server_settings(primary, &config.postgres).await?.script].concat();
     script.iter().try_for_each(|line| print(line))?;
     let is_server_ready = script.is_empty();
@@ -43,8 +44,10 @@ pub(crate) async fn check(config: &Config) -> Result<()> {
     if !is_server_ready || !script.is_empty() {
         return Err(Error::NotReady(vec!["-- Review the lines above, and run them in psql.".to_owned()]));
     }
+
     servers.open_for_replication().await?;
     let cache = Cache::connect(config).await?;
+
     let mut doubts = BTreeSet::new();
     let used = cache.shapes().await?;
     for (name, shape) in shapes.iter().filter(|_| !used.is_empty()) {
@@ -54,11 +57,13 @@ pub(crate) async fn check(config: &Config) -> Result<()> {
             ));
         }
     }
+
     for (_, template) in config.templates() {
         let unchecked =
             |_| vec!["The cache's keys and rules were not checked. That needs +scan +shield|get.".to_owned()];
         doubts.extend(cache.doubts_about(template).await.unwrap_or_else(unchecked));
     }
+
     doubts.iter().try_for_each(|doubt| print(&format!("-- {doubt}")))?;
     print(if doubts.is_empty() {
         "-- The database and the cache are ready."
@@ -73,11 +78,13 @@ pub(crate) async fn drop_slot(config: &Config) -> Result<()> {
     if !slot::try_lock(&mut primary, &config.postgres).await? {
         return Err(Error::SlotInUse);
     }
+
     slot::remove_from_standbys(&servers).await;
     match &slot::remove(&mut primary, &config.postgres).await?[..] {
         [] => print("There is no slot.")?,
         names => print(&format!("Dropped {}.", names.join(", ")))?,
     }
+
     let removed = async { Cache::connect(config).await?.remove_report().await }.await;
     removed.unwrap_or_else(|error| tracing::warn!("`rondache doctor` may miss the invalidator for a day: {error}"));
     Ok(())
@@ -88,6 +95,7 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     let mut primary = servers.open_primary().await?;
     check::server_settings(&mut primary, &config.postgres).await?.into_result()?;
     check::all(&mut primary, config).await?.into_result()?;
+
     let mut stream = servers.open_for_replication().await?;
     let create = "pg_create_logical_replication_slot('rondache_dry_run_' || pg_backend_pid(), 'pgoutput', true)";
     let [slot] = stream.query_row(&format!("SELECT slot_name FROM {create}")).await?;
@@ -95,6 +103,7 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     let mut changes = ChangeStream::new(config, &servers, reader).await?;
     let done = Cell::new(0);
     tracing::info!(slot, "reading the log");
+
     let printing = async {
         loop {
             let batch = changes.next().await?;
@@ -103,6 +112,7 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
             done.set(done.get().max(batch.end));
         }
     };
+
     tokio::select! {
         error = printing => error,
         error = passes::confirm_position_periodically(writer, &done) => error,
@@ -135,9 +145,11 @@ pub(crate) async fn run(config: &Config) -> Result<Infallible> {
             }
         }
         .await;
+
         if !instance.has_started && !error.is_transient() {
             return Err(error);
         }
+
         instance.is_slot_broken |=
             matches!(&error, Error::Postgres { code, .. } if STUCK_STREAM_SQLSTATES.contains(&code.as_str()));
         metrics::ACTIVE.set(0);
@@ -158,19 +170,23 @@ impl<'a> Instance<'a> {
     ) -> Result<Infallible> {
         let postgres = &config.postgres;
         let primary = &mut servers.open_primary().await?;
+
         let before = std::mem::replace(&mut self.left_out, servers.left_out().collect());
         self.is_slot_broken |= before.iter().any(|host| !self.left_out.contains(host));
         slot::update_metrics(primary, postgres).await?;
+
         let mut fatal = check::server_settings(primary, postgres).await?;
         if !self.has_started && !slot::exists(primary, postgres).await? {
             // Later, one table's problem must not stop the others.
             fatal.script.extend(check::all(primary, config).await?.script);
         }
         fatal.into_result()?;
+
         let cache = &*match &mut self.cache {
             Some(cache) => cache,
             none => none.insert(Cache::connect(config).await?),
         };
+
         if !slot::try_lock(primary, postgres).await? {
             tracing::info!("another instance is active: standing by");
             (self.has_started, self.is_slot_broken) = (true, false);
@@ -180,6 +196,7 @@ impl<'a> Instance<'a> {
                 slot::update_metrics(primary, postgres).await?;
             }
         }
+
         let findings = check::all(primary, config).await?;
         if self.is_slot_broken || !findings.has_publication {
             slot::remove(primary, postgres).await?;
@@ -188,14 +205,17 @@ impl<'a> Instance<'a> {
         if !findings.has_publication {
             return Err(Error::NotReady(findings.script));
         }
+
         slot::remove_from_standbys(servers).await;
         cache.forget_other_shapes().await?;
         let slot = slot::ensure(primary, config, servers, cache).await?;
         let stream = servers.open_for_replication().await?.start_replication(&slot, &postgres.publication).await?;
+
         tracing::info!(slot, server = servers.primary, "reading the log");
         problems.replace("tables", findings.script);
         metrics::ACTIVE.set(1);
         self.has_started = true;
+
         let reports = async {
             loop {
                 cache.report(problems.report(config)).await?;

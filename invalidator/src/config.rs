@@ -98,6 +98,7 @@ impl Config {
                 if is_dotted { ". Put a table with its schema into quotes: \"public.users\" = { … }" } else { "" };
             file_error(path, format_args!("line {}: {}{hint}", line + 1, error.message()))
         })?;
+
         let PostgresConfig { hosts, host, standbys, .. } = &mut config.postgres;
         hosts.extend(host.take().into_iter().chain(standbys.drain(..)));
         config.validation_error().map_or(Ok(config), |mistake| Err(file_error(path, mistake)))
@@ -119,12 +120,14 @@ impl Config {
         {
             return Some("`publication` must have 1 to 40 of a-z, 0-9 and _".to_owned());
         }
+
         if self.postgres.hosts.is_empty() || self.postgres.hosts.iter().any(|host| host.contains(['/', '@', '='])) {
             return Some("write `hosts` as [\"host:port\"], and put the password into PGPASSWORD".to_owned());
         }
         if self.cache.nodes.iter().any(|node| node.contains('/')) {
             return Some("write `nodes` as host:port, and use `user`, `db` and `ca-file`".to_owned());
         }
+
         if self.tables.is_empty() || self.tables.values().any(|table| table.keys.is_empty()) {
             return Some("name at least one table, and `keys` for each".to_owned());
         }

@@ -91,22 +91,26 @@ impl Connection {
         let (name, port) = with_port.unwrap_or((host, 5432));
         let name = name.trim_matches(['[', ']']);
         let unreachable = |error| Error::Unreachable(host.to_owned(), error);
+
         let steps = async {
             let mut socket = TcpStream::connect((name, port)).await.map_err(unreachable)?;
             socket.set_nodelay(true)?;
             let Some(ca_file) = &config.ca_file else { return Ok(Self::from_socket(socket)) };
+
             let mut request = BytesMut::new();
             frontend::ssl_request(&mut request);
             socket.write_all(&request).await?;
             if socket.read_u8().await? != b'S' {
                 return Err(Error::Login("it has no TLS. Set `ssl = on` there, or remove `ca-file`"));
             }
+
             let name = ServerName::try_from(name.to_owned()).map_err(|error| Error::Tls(error.to_string()))?;
             match TlsConnector::from(tls::config_from_ca_file(ca_file)?).connect(name, socket).await {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(Error::Tls(error.to_string())),
                 socket => Ok(Self::from_socket(socket?)),
             }
         };
+
         timeout(CONNECT_TIMEOUT, steps).await.map_err(|elapsed| unreachable(elapsed.into()))?
     }
 

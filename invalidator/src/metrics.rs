@@ -109,6 +109,7 @@ fn render_metrics(config: &Config) -> String {
     let all =
         [&ACTIVE, &LAG, &RETAINED_WAL_BYTES, &PROBLEMS, &CHANGED_ROWS, &DELETIONS, &PREFIX_INVALIDATIONS, &ERRORS];
     let mut text = all.map(Metric::render).concat();
+
     for (at, name) in ["deletions", "keys_found"].into_iter().enumerate() {
         let name = format!("rondache_invalidator_template_{name}_total");
         text += &format!("# TYPE {name} counter\n");

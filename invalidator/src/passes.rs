@@ -87,6 +87,7 @@ pub(crate) async fn run(
     let deleted_once = DelayQueue::default();
     let deleted_twice = DelayQueue::default();
     let done = Cell::new(0);
+
     // A prefix takes a visit of all keys, so the passes leave it to `prefixes`, and go on with the other tables.
     let due_prefixes = RefCell::new(BTreeSet::new());
     let confirmed = Cell::new(0);
@@ -99,12 +100,14 @@ pub(crate) async fn run(
             sleep(CONFIRM_INTERVAL.max(began.elapsed())).await;
         }
     };
+
     let first_pass = async {
         loop {
             let batch = changes.next().await?;
             let due = Instant::now() + Duration::from_millis(config.postgres.delay_ms.into());
             due_prefixes.borrow_mut().extend(batch.prefixes.iter().copied());
             cache.delete([&batch].into_iter()).await?;
+
             // Count the entry four times: there are two queues, and each may have allocated twice the capacity that it
             // uses.
             let bytes = (batch.heap_bytes() + 4 * size_of::<QueuedBatch<'_>>()).min(QUEUED_BYTES_MAX);
@@ -112,6 +115,7 @@ pub(crate) async fn run(
             deleted_once.push(QueuedBatch { batch, due, _room });
         }
     };
+
     let second_pass = async {
         loop {
             let first = deleted_once.pop_when_due().await;
@@ -123,6 +127,7 @@ pub(crate) async fn run(
             group.into_iter().for_each(|entry| deleted_twice.push(QueuedBatch { due, ..entry }));
         }
     };
+
     let third_pass = async {
         loop {
             let group = deleted_twice.take_due_group(deleted_twice.pop_when_due().await, |_| true);
@@ -131,6 +136,7 @@ pub(crate) async fn run(
             done.set(group.iter().map(|entry| entry.batch.end).fold(done.get(), Lsn::max));
         }
     };
+
     tokio::select! {
         error = first_pass => error,
         error = second_pass => error,

@@ -48,6 +48,7 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
         b'w' => take(input, 24)?,
         _ => return Err(Error::Protocol("kind of replication message")),
     };
+
     Ok(match input.try_get_u8()? {
         b'B' => {
             let commit_start = input.try_get_u64()?;
@@ -66,6 +67,7 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
             let _schema = read_c_string(input)?;
             let name = read_c_string(input)?;
             let _kind = take(input, 1)?;
+
             let mut identity = Vec::new();
             for index in 0..input.try_get_u16()?.into() {
                 let flags = input.try_get_u8()?;
@@ -95,6 +97,7 @@ pub(crate) fn decode(mut message: &[u8]) -> Result<Event<'_>> {
 fn read_tuple<'a>(input: &mut &'a [u8], old: &[Option<&'a str>]) -> Result<Tuple<'a>> {
     let _kind = input.try_get_u8()?;
     let count = input.try_get_u16()?;
+
     let column = |index: usize| match input.try_get_u8()? {
         b'n' => Ok(None),
         // An unchanged TOAST value (a large value stored out of line), which the new row omits. Take it from the old

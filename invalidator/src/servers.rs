@@ -96,6 +96,7 @@ impl<'a> Servers<'a> {
         problems.replace("servers", self.problems());
         let others = self.roles.iter().filter(|(host, _)| *host != self.primary);
         let mut others = Vec::from_iter(others.map(|server| (server, None, Instant::now())));
+
         loop {
             sleep(POLL_INTERVAL).await;
             for ((host, known), kept, seen_at) in &mut others {

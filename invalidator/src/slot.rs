@@ -91,13 +91,16 @@ pub(crate) async fn ensure(
     {
         return Ok(name);
     }
+
     remove(primary, postgres).await?;
     if primary.query_bool(&format!("'{name}' IN (SELECT slot_name FROM pg_replication_slots)")).await? {
         return Err(Error::NotReady(vec![format!("-- Another database has the slot {name}. Change `publication`.")]));
     }
+
     tracing::warn!("the slot {name} is new or was lost: invalidating all prefixes when open transactions have ended");
     cache.forget_shapes().await?;
     primary.query_row::<1>(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await?;
+
     let shapes = check::all(primary, config).await?.shapes;
     let invalidation = tokio::time::timeout(STREAM_DELAY_MAX, tables::invalidate(config, servers, cache, &shapes));
     invalidation.await.unwrap_or(Ok(())).map(|()| name)

@@ -62,12 +62,14 @@ pub(crate) async fn invalidate(
 ) -> Result<()> {
     let prefixes = || shapes.keys().flat_map(|name| &config.tables[name].prefixes).map(String::as_str).collect();
     cache.invalidate(prefixes()).await?;
+
     // An open transaction may have changed rows that the stream does not get.
     CommitVisibility::new(servers).await?.wait_for_open_transactions().await?;
     for pause in [Duration::from_millis(config.postgres.delay_ms.into()), THIRD_PASS_DELAY] {
         sleep(pause).await;
         cache.invalidate(prefixes()).await?;
     }
+
     cache.store_shapes(shapes).await
 }
 
@@ -81,6 +83,7 @@ pub(crate) async fn watch(
 ) -> Result<Infallible> {
     let mut primary = servers.open_primary().await?;
     let mut known = cache.shapes().await?;
+
     loop {
         let began = Instant::now();
         let found = check::all(&mut primary, config).await?;
@@ -90,6 +93,7 @@ pub(crate) async fn watch(
             // The stream may have taken the table for another one.
             return Err(Error::Changed(format!("the table {name} or its publication")));
         }
+
         let mut changed = found.shapes.clone();
         changed.retain(|name, shape| !known.get(name).is_some_and(|before| shape.follows_from(before)));
         if !changed.is_empty() {
@@ -103,6 +107,7 @@ pub(crate) async fn watch(
                 } => {}
             }
         }
+
         known = found.shapes;
         cache.store_shapes(&known).await?;
         sleep(pause).await;

@@ -76,11 +76,13 @@ impl TryFrom<Written> for Template {
 
     fn try_from(written: Written) -> Result<Self, Self::Error> {
         const BRACE_SYNTAX_HINT: &str = "write a column as {name}, and a brace as {{ or }}";
+
         let (source, watched) = match written {
             Written::Key(key) => (key, None),
             Written::WithColumns { key, columns } => (key, Some(columns)),
         };
         let mut template = Self { source: source.clone(), watched, ..Self::default() };
+
         let mut rest = source.chars();
         while let Some(letter) = rest.next() {
             let text = template.tail.last_mut().map_or(&mut template.head, |(_, text)| text);

@@ -18,11 +18,13 @@ use crate::config::file_error;
 pub(crate) fn config_from_ca_file(path: &Path) -> crate::Result<Arc<ClientConfig>> {
     let pem = fs::read(path).map_err(|error| file_error(path, error))?;
     let pinned = Vec::from_iter(CertificateDer::pem_slice_iter(&pem).map_while(Result::ok));
+
     let mut roots = RootCertStore::empty();
     let provider = Arc::new(ring::default_provider());
     roots.add_parsable_certificates(pinned.clone());
     let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let signed = signed.map_err(|_| file_error(path, "`ca-file` must hold certificates as PEM"))?;
+
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| file_error(path, error))?;
     Ok(builder

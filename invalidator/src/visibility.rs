@@ -117,6 +117,7 @@ impl<'a> CommitVisibility<'a> {
                     tracing::warn!("the standby {} is far behind, paused, or follows another server", standby.host);
                     warn_at += WARNING_INTERVAL;
                 }
+
                 if let Err(error) = standby.poll_replay_position(self.config).await {
                     tracing::warn!("waiting for the standby {}: {error}", standby.host);
                     sleep(RECONNECT_PAUSE).await;
@@ -124,6 +125,7 @@ impl<'a> CommitVisibility<'a> {
                 sleep(POLL_INTERVAL).await;
             }
         }
+
         self.snapshot = wait_for_transactions_to_end(&mut self.primary, &commits.xids).await?;
         Ok(())
     }

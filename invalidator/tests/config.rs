@@ -21,6 +21,7 @@ fn mistake_in_the_file_ends_the_start_and_names_its_remedy() {
         fs::write(&file, include_str!("../invalidator.toml").replace(right, wrong)).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_rondache-invalidator"));
         let ended = command.args(["check", "--config"]).arg(file.path()).output().unwrap();
+
         let message = String::from_utf8_lossy(&ended.stderr);
         assert!(
             ended.status.code() == Some(2) && message.contains(remedy) && !message.contains("secret"),

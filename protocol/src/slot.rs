@@ -115,6 +115,7 @@ fn crc16_and_has_brace(bytes: &[u8]) -> (u16, bool) {
         Some(chunk) if odd > 0 => u64::from_be_bytes(*chunk) >> (64 - 8 * odd),
         _ => head.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)),
     };
+
     let mut crc = if odd > 0 { crc16_step(0, first) } else { 0 };
     let mut braces = detect_zero_byte(first ^ OPEN_BRACE_IN_EVERY_BYTE);
     let (chunks, _) = words.as_chunks::<8>();

@@ -50,6 +50,7 @@ const MERGED_KEYS_ENV_VAR: &str = "KEYS_DROPPED_BY_RONDACHE";
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     disable_nss_host_plugins();
+
     let invocation = match cli::parse(cli::arguments(), env::vars_os()) {
         Ok(invocation) => invocation,
         Err(ConfigError::Usage(usage)) => usage.exit(),
@@ -58,6 +59,7 @@ fn main() -> ExitCode {
             return ExitCode::from(EXIT_USAGE);
         }
     };
+
     let ended = match invocation {
         Invocation::Serve(settings) => {
             let has_log_file = !settings.process.log_file.is_empty();
@@ -77,6 +79,7 @@ fn main() -> ExitCode {
         Invocation::Secret => print_new_secret(),
         Invocation::Print(text) => io::stdout().write_all(&text).map_err(Into::into),
     };
+
     log_queue::flush();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -115,29 +118,36 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     if settings.process.is_daemon && daemonize(&settings)? {
         return Ok(());
     }
+
     os::disable_huge_pages();
     thread::Builder::new().name("log".to_owned()).spawn(logging::install(&settings)?)?;
     tracing::info!("rondache {} starts", env!("CARGO_PKG_VERSION"));
+
     let started_in = env::current_dir().unwrap_or_else(|_| settings.dir.clone().into());
     start::enter_dir(&settings)?;
     settings.cluster.has_own_process = true;
     limits::default_memory_limits_from_container(&mut settings);
+
     let running = RunningNode::start(settings.clone())?;
     let node = running.node().clone();
     let keys = env::var(MERGED_KEYS_ENV_VAR).ok().and_then(|keys| keys.parse().ok()).unwrap_or(0);
     report_merge(&node, keys);
     node.memory.manage_process_memory(&allocator::Jemalloc);
+
     signals.runtime.spawn(systemd::report(node.clone()));
     signals.runtime.spawn(reload_config_on_signal(hangup, node.clone(), settings, started_in.clone()));
     let stopped = node.clone();
     signals.spawn_shutdown_handler(move || stopped.stop())?;
+
     let pid_file = Some(node.settings.load().process.pid_file.clone()).filter(|path| !path.is_empty());
     if let Some(Err(error)) = pid_file.as_ref().map(|path| fs::write(path, format!("{}\n", std::process::id()))) {
         tracing::warn!("cannot write the pidfile: {error}");
     }
+
     running.wait();
     // Best effort: the process exits anyway.
     let _ = pid_file.map(fs::remove_file);
+
     if finish_merge(&node)? {
         log_queue::flush();
         // To merge into another cluster, the node must restart. Do that with `exec`, so that no supervisor is needed.
@@ -146,6 +156,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         again.env(MERGED_KEYS_ENV_VAR, node.count_keys().owned.to_string());
         return Err(again.arg0(args.next().unwrap_or_default()).args(args).current_dir(started_in).exec().into());
     }
+
     node.cluster.control.loss().map_or(Ok(()), |loss| Err(loss.into()))
 }
 
@@ -161,6 +172,7 @@ fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
         let _ = rustix::process::setsid();
         return Ok(false);
     }
+
     let mut args = cli::arguments();
     let mut daemon = Command::new(env::current_exe()?);
     daemon
@@ -168,6 +180,7 @@ fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
         .args(args)
         .env(DAEMON_MARKER_ENV_VAR, "1")
         .current_dir(env::current_dir()?);
+
     // Validate the settings before detaching, while errors can still reach the terminal.
     start::enter_dir(settings)?;
     start::load_and_validate_settings(&mut settings.clone())?;
@@ -183,6 +196,7 @@ async fn reload_config_on_signal(mut signal: Signal, node: Arc<Node>, mut config
             limits::default_memory_limits_from_container(&mut read);
             reload(&node, &configured, &read).map(|()| read)
         });
+
         match reloaded {
             Ok(read) => {
                 configured = read;

@@ -110,6 +110,7 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
     let text = args.values.as_ref().map(std::fs::read).transpose().map_err(unreadable)?.unwrap_or_default();
     let values: Vec<&[u8]> = text.split(|&byte| byte == b'\n').filter(|line| !line.is_empty()).collect();
     let args = &HitRatioArgs { value_size: text.len().checked_div(values.len()).or(args.value_size), ..args.clone() };
+
     let servers = args.servers.selected_servers()?;
     let placement = args.servers.core_placement()?;
     let mut table = Table::new(
@@ -130,15 +131,18 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
             "errors",
         ],
     );
+
     let mut files = trace::files_in(&args.traces)?;
     files.retain(|file| args.only.as_ref().is_none_or(|part| file.to_string_lossy().contains(part.as_str())));
     if files.is_empty() {
         return Err(BenchError::Usage(format!("{} has no traces to replay", args.traces.display())));
     }
+
     for (file, &sizes) in files.iter().flat_map(|file| args.sizes.iter().map(move |sizes| (file, sizes))) {
         let mut trace = Trace::load(file, None)?;
         let size = args.value_size_for(&trace);
         sizes.apply(&mut trace, size);
+
         for maxmemory_bytes in args.memory_limits(&trace) {
             for spec in &servers {
                 let factor = if spec.dialect == Dialect::Rondache { 1.0 } else { args.others_memory };
@@ -148,6 +152,7 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
                         print_note(&format!("{} cannot be given a memory limit; left out", spec.name));
                         continue;
                     };
+
                     let server = Server::start(&limited, &placement)?;
                     let replayed = replay(args, &server, &trace, &values)?;
                     table.push_row(result_row(args, (&trace, sizes), maxmemory_bytes, &limited, &replayed));
@@ -155,6 +160,7 @@ pub fn run(args: &HitRatioArgs) -> Result<()> {
             }
         }
     }
+
     output::print(&[table], args.output)
 }
 
@@ -168,6 +174,7 @@ fn replay(args: &HitRatioArgs, server: &Server, trace: &Trace, values: &[&[u8]])
         rate: args.rate,
         samples: 400,
     };
+
     let bar = progress::bar(&format!("{} {}", trace.name, server.spec.name), Some(trace.accesses.len() as u64));
     let replayed = look_aside.replay(trace, &mut server.client()?, Some(server.pid), |done| bar.set_position(done))?;
     bar.finish_and_clear();
@@ -210,6 +217,7 @@ fn result_row(
     let hit_percent = 100.0 * replayed.hit_ratio();
     let entries = replayed.entries_mean.round() as usize;
     let limit_bytes = rss_limit_bytes(maxmemory_bytes);
+
     vec![
         trace.name.as_str().into(),
         (args.value_size_for(trace) as u64).into(),

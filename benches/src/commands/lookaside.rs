@@ -81,6 +81,7 @@ impl LookAsideReplay<'_> {
         let sample_every = (trace.accesses.len() / self.samples.max(1)).max(1);
         let mut next_sample = sample_every;
         let mut entries = Vec::new();
+
         let start = std::time::Instant::now();
         let mut at = 0;
         while at < trace.accesses.len() {
@@ -88,6 +89,7 @@ impl LookAsideReplay<'_> {
             if let Some(rate) = self.rate {
                 std::thread::sleep((std::time::Duration::from_secs(at as u64) / rate).saturating_sub(start.elapsed()));
             }
+
             if at >= next_sample {
                 next_sample = at + sample_every;
                 entries.push(sampler.dbsize()? as f64);
@@ -98,6 +100,7 @@ impl LookAsideReplay<'_> {
             }
         }
         run.finish()?;
+
         let mut result = run.result;
         result.outcome.elapsed = start.elapsed();
         result.entries_mean = mean(&entries);
@@ -120,11 +123,13 @@ impl<'a> ReplayState<'a> {
         if options.window == 0 || options.connections == 0 {
             return Err(BenchError::Usage("window and connections must be at least 1".to_owned()));
         }
+
         let connections = options.connections;
         let clients = (0..connections).map(|_| Client::connect(sampler.addr())).collect::<Result<_>>()?;
         let largest = options.value_size.max(options.trace_sizes_max.unwrap_or(0));
         let mut rng = fastrand::Rng::with_seed(1);
         let sizes = SizeRange { min: 0, max: largest };
+
         Ok(Self {
             options,
             clients,
@@ -145,11 +150,13 @@ impl<'a> ReplayState<'a> {
             if self.asked[connection].iter().any(|other| other.key == access.key) {
                 break;
             }
+
             self.asked[connection].push(*access);
             self.out[connection].extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
             push_key(&mut self.out[connection], access.key);
             taken += 1;
         }
+
         self.exchange()?;
         Ok(taken)
     }
@@ -163,12 +170,14 @@ impl<'a> ReplayState<'a> {
                 out.clear();
             }
         }
+
         for connection in 0..self.clients.len() {
             let sets = std::mem::take(&mut self.sets[connection]);
             let asked = std::mem::take(&mut self.asked[connection]);
             let mut missed = Vec::new();
             let mut seen = 0;
             let result = &mut self.result;
+
             self.clients[connection].receive(sets + asked.len(), |reply| {
                 let get = seen >= sets;
                 match reply {
@@ -182,6 +191,7 @@ impl<'a> ReplayState<'a> {
                 }
                 seen += 1;
             })?;
+
             self.result.outcome.requests += asked.len() as u64;
             self.result.outcome.latencies.record(start.elapsed().as_nanos() as u64, asked.len() as u64);
             for access in &missed {

@@ -188,6 +188,7 @@ fn report(outcome: &Outcome, format: Format) -> Table {
         }
         return table;
     }
+
     let column = |(figure, _, unit): &(&str, Cell, &str)| match *unit {
         "" | "requests/s" => (*figure).to_owned(),
         unit => format!("{figure} {unit}"),
@@ -195,6 +196,7 @@ fn report(outcome: &Outcome, format: Format) -> Table {
     let mut columns: Vec<String> = figures.iter().map(column).collect();
     columns.push("errors".to_owned());
     let names: Vec<&str> = columns.iter().map(String::as_str).collect();
+
     let mut table = Table::new("load", &names);
     let values = figures.into_iter().map(|(_, value, _)| value);
     table.push_row(values.chain([outcome.errors_text().into()]).collect());

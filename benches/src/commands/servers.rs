@@ -54,6 +54,7 @@ impl ServerArgs {
             }
             servers.push(ServerSpec::new(RONDACHE_NAME, self.rondache.clone(), Vec::new()));
         }
+
         servers.extend(self.servers.iter().cloned());
         if !self.no_path {
             for found in ServerSpec::find_on_path() {
@@ -62,6 +63,7 @@ impl ServerArgs {
                 }
             }
         }
+
         for (at, server) in servers.iter().enumerate() {
             if servers[..at].iter().any(|other| other.name == server.name) {
                 return Err(BenchError::Usage(format!("two servers are called {:?}", server.name)));

@@ -102,6 +102,7 @@ impl Engine {
                 .context(|| "registering a socket".into())?;
             connections.push(connection);
         }
+
         Ok(Self {
             plan: plan.clone(),
             poll,
@@ -132,10 +133,12 @@ impl Engine {
             if self.outstanding == 0 {
                 return Ok(());
             }
+
             match self.poll.poll(&mut events, Some(POLL_TIMEOUT)) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 other => other.context(|| "waiting for sockets".into())?,
             }
+
             for event in &events {
                 let index = event.token().0;
                 self.flush(index)?;
@@ -147,11 +150,13 @@ impl Engine {
                     }
                 }
             }
+
             let now_ns = self.now_ns();
             if now_ns >= progress_ns {
                 progress_ns = now_ns + PROGRESS_EVERY_NS;
                 on_progress(self.outcome.requests);
             }
+
             if self.outstanding == 0 {
                 heard_ns = now_ns;
             }
@@ -194,6 +199,7 @@ impl Engine {
                 Err(error) => return Err(error).context(|| format!("writing to {addr}")),
             }
         }
+
         connection.out.clear();
         connection.body = None;
         connection.written = 0;
@@ -220,6 +226,7 @@ impl Engine {
                     }
                 }
             }
+
             match connection.stream.read(&mut self.buffer) {
                 Ok(0) => {
                     return Err(BenchError::ConnectionClosed {
@@ -250,6 +257,7 @@ impl Engine {
         let now_ns = self.now_ns();
         let connection = &mut self.connections[index];
         let outcome = &mut self.outcome;
+
         let mut completed = 0;
         connection.skipper.feed(&self.buffer[..n], |reply| {
             completed += 1;
@@ -262,6 +270,7 @@ impl Engine {
         if completed > connection.outstanding {
             return Err(BenchError::Protocol("more replies than requests".to_owned()));
         }
+
         connection.outstanding -= completed;
         self.outstanding -= completed;
         outcome.requests += completed;
@@ -302,6 +311,7 @@ impl Connection {
         let mut stream = std::net::TcpStream::connect_timeout(&addr, Duration::from_secs(5))
             .context(|| format!("connecting to {addr}"))?;
         stream.set_nodelay(true).context(|| "setting TCP_NODELAY".into())?;
+
         if plan.resp3 {
             let mut hello = Vec::new();
             push_request(&mut hello, &[b"HELLO", b"3"]);
@@ -313,6 +323,7 @@ impl Connection {
                 return Err(BenchError::Refused { command: "HELLO 3".to_owned(), reply: reply.to_text() });
             }
         }
+
         stream.set_nonblocking(true).context(|| "making a socket non-blocking".into())?;
         Ok(Self {
             stream: mio::net::TcpStream::from_std(stream),

@@ -69,9 +69,11 @@ impl Generator {
             push_bulk(&mut arguments, ttl.as_secs().max(1).to_string().as_bytes());
             arguments
         });
+
         let values = ValuePool::new(config.value_size, config.value_spread, &mut rng);
         let SizeRange { min, max } = config.value_size;
         let is_shared = min == max && min >= SHARED_VALUE_BYTES_MIN && ttl_arguments.is_none();
+
         Ok(Self {
             keys: KeyFormat::new(config.key_size, config.keys)?,
             keyspace: config.keys.max(1),
@@ -123,11 +125,13 @@ impl Generator {
             None => b"*3\r\n$3\r\nSET\r\n",
         };
         self.push_head_and_key(out, head);
+
         if let Some(value) = &self.shared_value {
             push_bulk_header(out, value.len() - b"\r\n".len());
             self.ends_in_shared_value = true;
             return;
         }
+
         self.values.push(&mut self.rng, out);
         if let Some(arguments) = &self.ttl_arguments {
             out.extend_from_slice(arguments);
@@ -273,6 +277,7 @@ fn push_padded(out: &mut Vec<u8>, mut n: u64, width: usize) {
         *digit = b'0' + (n % 10) as u8;
         n /= 10;
     }
+
     if n > 0 {
         out.truncate(start);
         push_decimal(out, n);
@@ -333,6 +338,7 @@ mod tests {
             let mut rest = &bytes[..];
             let value = crate::net::read_value(&mut rest).expect("a RESP array");
             assert!(rest.is_empty(), "{name}");
+
             let Value::Array(arguments) = value else { panic!("{name} is no array") };
             let Value::Bulk(command) = &arguments[0] else { panic!("{name} has no command") };
             assert!(name.to_uppercase().starts_with(&*String::from_utf8_lossy(command)), "{name}");

@@ -25,6 +25,7 @@ impl KeyFormat {
                 "--key-size {key_size} is too small for {keyspace} keys: {digits} digits are needed"
             )));
         }
+
         let mut template = Vec::new();
         push_bulk_header(&mut template, key_size);
         let header = template.len();

@@ -70,6 +70,7 @@ impl FromStr for Operation {
         let text = text.to_ascii_lowercase();
         let split = text.find(|c: char| c.is_ascii_digit()).unwrap_or(text.len());
         let (name, count) = text.split_at(split);
+
         let counted = |make: fn(u32) -> Operation, default: u32| match count {
             "" => Ok(make(default)),
             _ => match count.parse::<u32>() {
@@ -86,6 +87,7 @@ impl FromStr for Operation {
             _ if !count.is_empty() => return Err(format!("{name:?} takes no count")),
             _ => {}
         }
+
         Ok(match name {
             "ping" => Self::Ping,
             "get" => Self::Get,
@@ -167,6 +169,7 @@ impl FromStr for Mix {
                 choices.push((name.trim().parse()?, total));
             }
         }
+
         if choices.is_empty() {
             return Err("a mix needs an operation with a weight above 0".to_owned());
         }

@@ -47,6 +47,7 @@ pub fn reset_collections(client: &mut Client, mix: &Mix, config: &GeneratorConfi
     for name in COLLECTION_KEYS {
         client.call_ok(&["DEL", name])?;
     }
+
     if mix.operations().any(|operation| matches!(operation, Operation::Lrange(_))) {
         let value = "x".repeat(config.value_size.max);
         let mut request = Vec::new();
@@ -59,6 +60,7 @@ pub fn reset_collections(client: &mut Client, mix: &Mix, config: &GeneratorConfi
             client.pipeline(&request, 1, |_| ())?;
         }
     }
+
     if mix.operations().any(|operation| matches!(operation, Operation::Xrange(_) | Operation::Consume)) {
         fill_consumer_stream(client)?;
     }

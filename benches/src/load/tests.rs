@@ -22,6 +22,7 @@ fn serve_canned_replies(stream: TcpStream) -> std::io::Result<()> {
         let Some(Value::Bulk(command)) = arguments.first() else {
             return Ok(());
         };
+
         let reply: &[u8] = match &command[..] {
             b"GET" => b"$-1\r\n",
             b"SET" => b"+OK\r\n",

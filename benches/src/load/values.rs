@@ -72,6 +72,7 @@ impl ValuePool {
         if min == max {
             return min;
         }
+
         match self.spread {
             SizeSpread::Uniform => rng.usize(min..=max),
             SizeSpread::Logarithmic => {

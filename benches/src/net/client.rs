@@ -99,6 +99,7 @@ impl Client {
             if n == 0 {
                 return Err(BenchError::ConnectionClosed { addr, outstanding: (expected - seen) as u64 });
             }
+
             skipper.feed(chunk, |reply| {
                 seen += 1;
                 on_reply(reply);

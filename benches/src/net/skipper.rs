@@ -143,6 +143,7 @@ impl ReplySkipper {
             self.failed = false;
             self.push = kind == b'>';
         }
+
         self.state = match kind {
             b'+' | b':' | b',' | b'#' | b'(' => State::Line,
             b'_' => {

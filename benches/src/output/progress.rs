@@ -12,6 +12,7 @@ pub fn bar(label: &str, total: Option<u64>) -> ProgressBar {
         ProgressDrawTarget::hidden()
     };
     let bar = ProgressBar::with_draw_target(total, target);
+
     let template = match total {
         Some(_) => "{prefix} {bar:30} {human_pos}/{human_len} {per_sec} {eta}",
         None => "{prefix} {spinner} {human_pos} {per_sec} {elapsed}",

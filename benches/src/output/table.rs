@@ -96,6 +96,7 @@ impl Table {
                 cells.chain([self.columns[column].chars().count()]).max().unwrap_or(0)
             })
             .collect();
+
         let line = |cells: &[String]| {
             let padded: Vec<String> = cells
                 .iter()
@@ -107,6 +108,7 @@ impl Table {
                 .collect();
             format!("{}\n", padded.join("  ").trim_end())
         };
+
         let mut text = format!("{}\n{}", self.title, line(&self.columns));
         for row in &rows {
             text.push_str(&line(row));
@@ -131,6 +133,7 @@ impl Table {
         let quote = |cell: &str| {
             if cell.contains([',', '"', '\n']) { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell.to_owned() }
         };
+
         let columns: Vec<String> = self.columns.iter().map(|column| quote(column)).collect();
         let mut text = format!("table,{}\n", columns.join(","));
         for row in &self.rows {

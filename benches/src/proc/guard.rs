@@ -82,6 +82,7 @@ pub fn install_signal_handler() {
             Ok(())
         })
     };
+
     std::thread::spawn(move || {
         if watch().is_ok() {
             kill_all();

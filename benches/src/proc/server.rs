@@ -116,6 +116,7 @@ impl ServerSpec {
         let threads = self.threads.to_string();
         let listen = format!("127.0.0.1:{port}");
         let port = port.to_string();
+
         let own: Vec<&str> = match self.dialect {
             Dialect::Verbatim => {
                 return self.arguments.iter().map(|argument| argument.replace("{port}", &port)).collect();
@@ -203,6 +204,7 @@ impl Server {
                     self.spec.program.display()
                 )));
             }
+
             if let Ok(mut client) = Client::connect(self.addr) {
                 match client.call(&["PING"]) {
                     Ok(reply @ Value::Error(_)) if !reply.to_text().starts_with("LOADING") => {
@@ -214,6 +216,7 @@ impl Server {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
+
         Err(failed(format!("no answer within {} s", START_TIMEOUT.as_secs())))
     }
 

@@ -62,6 +62,7 @@ pub(crate) async fn run(options: &[&str], example: impl Future<Output = Result<(
             return if word == "--help" || word == "-h" { ExitCode::SUCCESS } else { ExitCode::FAILURE };
         }
     }
+
     match example.await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

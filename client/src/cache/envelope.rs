@@ -84,6 +84,7 @@ impl Envelope {
             bytes.put_u32_le(payload.len() as u32);
             bytes.put_slice(payload);
         }
+
         bytes.put_u32_le(xxh3_64(&bytes) as u32);
         bytes.into()
     }
@@ -96,6 +97,7 @@ impl Envelope {
             }
             _ => Bytes::new(),
         };
+
         std::iter::from_fn(move || {
             let codec = rest.try_get_u8().ok()?;
             let version = rest.try_get_u16_le().ok()?;
@@ -104,6 +106,7 @@ impl Envelope {
             let mut time = || rest.try_get_u64_le().ok();
             let loaded_at_ms = time()?;
             let life = ExpiryTimes { fresh_until_ms: time()?, stale_until_ms: time()?, kept_until_ms: time()? };
+
             let len = rest.try_get_u32_le().ok()? as usize;
             (len <= rest.len()).then(|| Self {
                 codec,

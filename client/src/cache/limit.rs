@@ -87,6 +87,7 @@ impl LoadLimit {
             },
             None => own.await,
         };
+
         let limit = Arc::clone(&self.permits);
         let nested_load_permit = Arc::new(Semaphore::new(1));
         Arc::new(Permit {

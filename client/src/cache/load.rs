@@ -178,6 +178,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         if settings.local_entries > 0 && settings.tags.is_some() {
             tracing::warn!(table = settings.name, "a table with tags uses no local memory");
         }
+
         let core = Arc::new(Self {
             prefix: format!("{}{}:", cache.prefix, settings.name),
             flights: Flights::new(),
@@ -245,6 +246,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                 jobs.iter().for_each(|job| job.flight.publish(Err(TableError::Shed), LogicalTime::now()));
                 continue;
             }
+
             let run = Arc::clone(self).run_jobs(jobs, outer.cloned());
             let span = tracing::debug_span!("cache_load", table = self.settings.name).or_current();
             tokio::spawn(async { (run.await, drop(place)) }.instrument(span));
@@ -262,6 +264,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                 self.fetch_value_or_lease(job, stamps, asked_at)
             })
             .await;
+
             let mut leased = Vec::new();
             for (job, next) in std::mem::take(&mut jobs).into_iter().zip(steps) {
                 match next {
@@ -270,20 +273,24 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                     NextJobStep::Wait | NextJobStep::Done => {}
                 }
             }
+
             if leased.is_empty() {
                 drop(permit);
             } else {
                 loads.spawn(Arc::clone(&self).load(leased, permit).in_current_span());
             }
+
             if jobs.is_empty() {
                 break;
             } else if round == 0 {
                 self.metrics.counters.lease_waits.add(jobs.len() as u64);
             }
+
             // Half of the pause is random, so that the same process does not always poll first.
             sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
             pause = POLL_INTERVAL_MAX.min(2 * pause);
         }
+
         while loads.join_next().await.is_some() {}
     }
 
@@ -302,17 +309,20 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             Ok(stamps) => stamps,
             Err(failure) => return NextJobStep::Load(Err(failure)),
         };
+
         let store = &self.cache.store;
         let name = job.flight.name.clone();
         // If tags change faster than loads end, no process can use another's value, and they would load in turn.
         let is_in_vain = job.seen_stamps.len() > STAMP_CHANGES_MAX;
         job.seen_stamps.extend((!is_in_vain && !job.seen_stamps.contains(&stamps)).then_some(stamps));
         let lease = if is_in_vain { Duration::ZERO } else { LEASE_MIN.max(self.settings.load_timeout / 2) };
+
         let renews = job.stored.is_some();
         let Fetched { value, ttl_ms, token } = match store.fetch(&name, renews, lease).await {
             Ok(fetched) => fetched,
             Err(failure) => return NextJobStep::Load(Err(failure)),
         };
+
         let now_ms = store.now_ms();
         let (dated, own) = value.as_ref().and_then(|stored| self.decode_stored(stored)).unzip();
         let is_new = job.stored != value && own.as_ref().is_some_and(|own| own.stamps == stamps);
@@ -332,6 +342,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             }
             return NextJobStep::Done;
         }
+
         let Some(token) = token else {
             if !job.may_wait || value.is_none() && ttl_ms > Some(0) {
                 return NextJobStep::Load(Err(Failure::Refused));
@@ -340,6 +351,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             job.flight.is_claimed.store(false, SeqCst);
             return NextJobStep::Wait;
         };
+
         // Our write replaces the whole key, so it must include the values of other table versions. It cannot bring back
         // an invalidated value, because an invalidation makes the write fail. Cap the expiry of those values at the
         // key's TTL, so that the write does not extend their life.
@@ -359,6 +371,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         let began = Instant::now();
         let began_at = LogicalTime::now();
         self.metrics.counters.loads.add(count as u64);
+
         // Spawn a task, so that a panic in the loader or the codec becomes an error.
         let task = tokio::spawn(Arc::clone(&self).call_loader(keys, permit).in_current_span());
         let loaded = match timeout(self.settings.load_timeout, AbortOnDropHandle::new(task)).await {
@@ -368,6 +381,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             Err(_) => Err(TableError::TimedOut(self.settings.load_timeout)),
         };
         self.metrics.load_time.record(began.elapsed());
+
         let results: Vec<_> = match loaded {
             Ok(values) => values.into_iter().map(Ok).collect(),
             Err(error) => {
@@ -384,6 +398,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                 vec![Err(error); count]
             }
         };
+
         join_in_chunks(leased.into_iter().zip(results), |((job, lease), result)| {
             self.finish_load(job, lease, result, began_at)
         })
@@ -393,6 +408,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
     async fn call_loader(self: Arc<Self>, keys: Vec<K>, permit: Arc<Permit>) -> Result<Vec<Loaded<V>>, E> {
         let began = Instant::now();
         let values = Arc::clone(&permit).scope((self.loader)(keys)).await?;
+
         let settings = &self.settings;
         let load_ms = clamped_millis(began.elapsed()).try_into().unwrap_or(u32::MAX);
         let loaded_at_ms = self.cache.store.now_ms();
@@ -401,6 +417,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             let life = settings
                 .expiry_times(ttl, TTL_JITTER_MAX * fastrand::f64(), loaded_at_ms)
                 .capped(*permit.expiry_cap.lock());
+
             // Check that the value decodes. An undecodable value would be stored, and still be reloaded on every call.
             let payload = (self.encode)(&value).and_then(|payload| (self.decode)(&payload).map(|_| payload.into()));
             if let Err(error) = &payload
@@ -408,6 +425,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
             {
                 tracing::warn!(table = settings.name, %error, "a value cannot be encoded, so it is kept for only a second");
             }
+
             let envelope = |payload| Envelope {
                 codec: self.codec,
                 version: settings.version,
@@ -433,12 +451,14 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         let store = &self.cache.store;
         let name = &flight.name;
         flight.publish(result.as_ref().map(|(dated, _)| dated.clone()).map_err(Clone::clone), began_at);
+
         let mut is_spent = false;
         let mut is_unstorable = result.is_ok();
         let has_failed = result.is_err();
         if has_failed {
             self.failed_at.insert_if(name, Instant::now(), 1, |_| true);
         }
+
         if let Some((dated, envelope)) = result.ok().filter(|(dated, _)| store.now_ms() < dated.life.kept_until_ms) {
             let bytes = ENTRY_OVERHEAD_BYTES
                 + name.len()
@@ -460,6 +480,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
                 }
             }
         }
+
         if !is_spent && let Ok((token, _, others)) = &lease {
             let why = if is_unstorable && others.is_empty() { Release::Unstorable } else { Release::Unused };
             store.release(name, token, if has_failed { Release::Failed } else { why }).await;
@@ -478,6 +499,7 @@ impl<K: Clone + Send + Sync + 'static, V: Clone + Send + Sync + 'static, E: Debu
         let (token, stamps, others) = lease.as_ref().map_err(|failure| *failure)?;
         let envelopes = [&[Envelope { stamps: *stamps, ..own.ok_or(Failure::Refused)? }], &others[..]].concat();
         let end_ms = envelopes.iter().map(|envelope| envelope.life.kept_until_ms).max().unwrap_or(0);
+
         // Valkey and Redis have no leases, so they would accept an outdated value. As a partial substitute, skip the
         // write if this process has invalidated the key during the load.
         let is_outdated = || *token == Token::Unchecked && !flight.is_joinable();

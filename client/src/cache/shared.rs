@@ -96,6 +96,7 @@ impl CacheState {
             result = self.delete(&mut left) => Some(result),
             () = caller.closed() => None,
         };
+
         let late = (!left.is_empty()).then(|| Arc::clone(&self.late));
         let room = (was_any_late || is_any_late())
             .then(|| self.retried_keys.try_acquire_many(targets.len().try_into().ok()?).ok())
@@ -103,6 +104,7 @@ impl CacheState {
         let (_until_done, done) = oneshot::channel();
         let before = room.as_ref().and_then(|_| self.last_queued_invalidation.lock().replace(done));
         let _ = result.map(|result| caller.send(result));
+
         self.delete_with_retries(left, if room.is_some() { until } else { Instant::now() }).await;
         drop(late);
         if let Some(before) = before {
@@ -115,6 +117,7 @@ impl CacheState {
         let may_pass = |error: ClientError| {
             !matches!(error, ClientError::Closed) && error.code() != Some("NOPERM") && !error.is_unknown_command()
         };
+
         let mut goes_on = self.delete(&mut targets).await.is_err_and(may_pass);
         let mut targets = VecDeque::from(targets);
         while goes_on && !targets.is_empty() && Instant::now() < until {

@@ -287,6 +287,7 @@ where
         if wanted.found.is_some() {
             return;
         }
+
         let TableState { cache, local, metrics, unstored, .. } = &*self.core;
         let generation = local.as_ref().map(|local| local.generation(&wanted.name));
         let read = cache.store.get(&wanted.name, local.as_ref().map(|_| &cache.tables));
@@ -321,6 +322,7 @@ where
             Some(None) => metrics.counters.undecodable.increment(),
             None => {}
         }
+
         if let Some(kept) = unstored.get(&wanted.name).filter(|_| call.outer.is_none())
             && (has_failed || kept.failure == Failure::Refused)
             && Instant::now() < kept.until
@@ -345,6 +347,7 @@ where
         if now_ms >= life.kept_until_ms {
             return;
         }
+
         if now_ms >= if call.outer.is_some() { life.fresh_until_ms } else { life.stale_until_ms } {
             // Wait for a reload only if no load has failed recently. Otherwise return the expired value at once.
             if since_failure > 2 * FAILED_LOAD_BACKOFF + self.core.settings.load_timeout {
@@ -353,6 +356,7 @@ where
             }
             self.core.metrics.counters.stale_on_error.increment();
         }
+
         wanted.found = Some(dated);
         wanted.is_stale = now_ms >= life.fresh_until_ms;
         wanted.due.take_if(|_| since_failure < FAILED_LOAD_BACKOFF);
@@ -389,6 +393,7 @@ where
                     self.take_flight_result(wanted, call)?;
                 }
             }
+
             if misses.iter().all(|wanted| wanted.found.is_some()) {
                 return Ok(());
             }
@@ -402,6 +407,7 @@ where
         // reads key 2 from the table: it would wait for itself. Two batches could also wait for each other.
         let depth = call.outer.as_ref().map_or(0, |outer| outer.nesting_depth_in(Arc::as_ptr(&self.core).addr()));
         let may_wait = !(self.core.settings.loads_batches && (1..LOADER_NESTING_MAX).contains(&depth));
+
         let flights = &self.core.flights;
         let mut jobs = Vec::new();
         for wanted in misses.iter_mut().filter(|wanted| wanted.found.is_none() && wanted.flight.is_none()) {
@@ -412,6 +418,7 @@ where
             };
             wanted.flight = Some(flight.progress.subscribe());
             self.core.metrics.counters.coalesced.add(u64::from(!is_new));
+
             // Suppose a loader holds the last permit and reads a key whose load is queued for a permit. Each would wait
             // for the other. So a call from inside a loader always starts its own load task, which may borrow that
             // loader's permit.
@@ -425,6 +432,7 @@ where
                 });
             }
         }
+
         self.core.spawn_jobs(jobs, call.outer.as_ref());
     }
 

@@ -97,6 +97,7 @@ async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Result<By
                 let token = if token == Token::Unchecked { Token::IfMissing } else { token };
                 // The system seeds `RandomState`, so processes that start alike still make different stamps.
                 let stamp = Bytes::from(format!("{:016x}", RandomState::new().hash_one(tag)));
+
                 let is_stored = store.fill(tag, &token, stamp.clone(), 2 * life_ms).await;
                 if is_stored == Err(Failure::Refused) {
                     store.release(tag, &token, Release::Unused).await;
@@ -116,5 +117,6 @@ async fn read_or_make_one(store: &Store, tag: &Bytes, life_ms: u64) -> Result<By
             _ => {}
         }
     }
+
     Err(Failure::Refused)
 }

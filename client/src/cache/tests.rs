@@ -210,6 +210,7 @@ async fn batches_load_each_key_once() {
             }
         })
     });
+
     let (first, second) = tokio::join!(one.get_many(&[1, 2, 1, 3]), other.get_many(&[4, 3, 2, 5]));
     assert_eq!(first.unwrap(), [Some(1), Some(4), Some(1), None]);
     assert_eq!(second.unwrap(), [Some(16), None, Some(4), Some(25)]);
@@ -281,15 +282,18 @@ async fn tag_invalidates_its_values_on_every_path_and_outlives_them() {
     let origin = Arc::new(Origin::default());
     let pages =
         origin.build_table(cache.table("page", TTL).tags(|id| [format!("post:{id}"), "theme".into()]), LOAD_TIME);
+
     for id in 0..30 {
         pages.get_many(&[id, id + 1]).await.unwrap();
         sleep(TTL / 2).await;
     }
     assert_eq!(origin.queries(), 31, "the stamp of the theme is extended");
+
     sleep(TTL).await;
     origin.is_down.store(true, SeqCst);
     cache.invalidate_tags(["post:1"]).await.unwrap();
     assert_eq!(pages.get(&30).await.unwrap(), 0);
+
     cache.invalidate_tags(["theme"]).await.unwrap();
     assert!(pages.get(&30).await.is_err());
 }

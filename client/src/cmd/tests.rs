@@ -87,6 +87,7 @@ fn every_command_has_a_function_or_a_reason_to_have_none() {
             }
             continue;
         }
+
         for sub in spec.subcommands {
             let name = format!("{} {}", spec.name, sub.name);
             if !has_function(spec.name, Some(sub.name)) && !is_exempt(sub, &name) {
@@ -94,6 +95,7 @@ fn every_command_has_a_function_or_a_reason_to_have_none() {
             }
         }
     }
+
     assert!(missing.is_empty(), "add a function to a file of client/src/cmd/, or a reason to WITHOUT: {missing:?}");
 }
 

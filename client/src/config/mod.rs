@@ -144,6 +144,7 @@ impl Config {
         let parsed = seed::parse(text)?;
         let first = self.seeds.is_empty();
         let link = &mut self.link;
+
         if parsed.is_url {
             #[cfg(not(feature = "tls"))]
             if parsed.tls {
@@ -155,6 +156,7 @@ impl Config {
             self.seeds_tls = Some(parsed.tls);
             // If the builder asked for TLS, a URL without TLS does not turn it off.
             link.tls |= parsed.tls;
+
             merge_seed_setting(&mut link.username, parsed.username, "the user name")?;
             merge_seed_setting(&mut link.password, parsed.password, "the password")?;
             match parsed.db {
@@ -163,6 +165,7 @@ impl Config {
                 None => {}
             }
         }
+
         if !self.seeds.contains(&parsed.seed) {
             self.seeds.push(parsed.seed);
         }
@@ -184,6 +187,7 @@ impl Config {
         if self.link.in_flight_max == 0 || self.link.queued_bytes_max < 1024 {
             return wrong("limits", "must let at least one request and 1024 bytes through");
         }
+
         if self.hedge.is_some() && self.read_policy == ReadPolicy::OwnerOnly {
             return wrong("hedge", "needs a read policy that reads from replicas");
         }

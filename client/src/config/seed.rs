@@ -58,6 +58,7 @@ pub(crate) fn parse(text: &str) -> Result<ParsedSeed, ConfigError> {
         Some(_) => return Err(fail("unknown scheme")),
         None => (false, false, text),
     };
+
     let (login, rest) = match rest.rsplit_once('@') {
         Some((login, rest)) if is_url => (Some(login), rest),
         Some(_) => return Err(fail("a login needs a URL")),
@@ -69,6 +70,7 @@ pub(crate) fn parse(text: &str) -> Result<ParsedSeed, ConfigError> {
         Some(_) => return Err(fail("unexpected /")),
         None => (rest, None),
     };
+
     let (username, password) = match login {
         None => (None, None),
         Some(login) => {
@@ -78,6 +80,7 @@ pub(crate) fn parse(text: &str) -> Result<ParsedSeed, ConfigError> {
             (some(decode(user)?), some(decode(password)?))
         }
     };
+
     let (host, port) = split_host_and_port(address).map_err(fail)?;
     Ok(ParsedSeed { seed: HostPort::new(host, port), is_url, tls, username, password, db })
 }
@@ -87,6 +90,7 @@ fn split_host_and_port(address: &str) -> Result<(&str, u16), &'static str> {
         Ok(0) | Err(_) => Err("the port is not a number from 1 to 65535"),
         Ok(port) => Ok(port),
     };
+
     let (host, port) = if let Some(rest) = address.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or("the bracket is not closed")?;
         match rest.strip_prefix(':') {
@@ -101,6 +105,7 @@ fn split_host_and_port(address: &str) -> Result<(&str, u16), &'static str> {
             None => (address, DEFAULT_PORT),
         }
     };
+
     let is_plain = |char: char| char.is_ascii_graphic() && !"?#@/\\".contains(char);
     match host {
         "" => Err("the host is missing"),

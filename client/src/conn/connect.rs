@@ -61,6 +61,7 @@ async fn perform_handshake<S: Stream>(
     let mut out = Vec::new();
     greeting.iter().for_each(|(cmd, _)| cmd.encode_to(&mut out));
     stream.write_all(&out).await?;
+
     let mut decoder = ReplyDecoder::new(link.limits.clone());
     let mut rest = Vec::new();
     let mut id = None;
@@ -71,6 +72,7 @@ async fn perform_handshake<S: Stream>(
             _ => id = id.or_else(|| cluster_id_in(&reply)),
         }
     }
+
     let id = id.unwrap_or_default();
     let mut pinned = link.cluster_id.lock();
     if !pinned.is_empty() && *pinned != id {
@@ -104,6 +106,7 @@ async fn handshake_commands(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkE
     if let Some(name) = &link.name {
         hello = hello.arg("SETNAME").arg(name);
     }
+
     let info = |what: &str, value: &str| Cmd::new("CLIENT").arg("SETINFO").arg(what).arg(value);
     let mut commands = vec![
         (hello, true),
@@ -116,6 +119,7 @@ async fn handshake_commands(link: &LinkConfig) -> Result<Vec<(Cmd, bool)>, LinkE
         // with an error, which is ignored.
         (Cmd::new("CLIENT").arg("CAPA").arg("topology").arg("shared"), false),
     ];
+
     if link.db != 0 {
         commands.push((Cmd::new("SELECT").arg(link.db), true));
     }
@@ -144,6 +148,7 @@ async fn read_reply<S: Stream>(
             Some(value) => return Ok(value),
             None => {}
         }
+
         let mut chunk = [0; READ_LEN];
         match stream.read(&mut chunk).await? {
             0 => return Err(LinkError::ClosedByPeer),

@@ -56,6 +56,7 @@ impl DriverTask {
                 return refused(why);
             }
         };
+
         {
             let mut queue = shared.queue.lock();
             if matches!(queue.status, Status::Closed) {
@@ -65,6 +66,7 @@ impl DriverTask {
             shared.is_responsive.store(true, Relaxed);
         }
         self.stage = Stage::Connected;
+
         let end = match connected {
             Connected::Plain(greeted) => SocketLoop::new(shared, greeted).await,
             #[cfg(feature = "tls")]
@@ -110,6 +112,7 @@ async fn connect_while_expiring_requests(shared: &Shared) -> Result<Connected, L
         if let Ok(done) = tokio::time::timeout(DEADLINE_CHECK_INTERVAL, &mut connecting).await {
             return done;
         }
+
         let mut wakers = Vec::new();
         {
             let mut queue = shared.queue.lock();
@@ -174,6 +177,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
         let mut input = greeted.rest;
         let filled = input.len();
         input.resize(READ_BUFFER_BYTES.max(filled), 0);
+
         Self {
             shared,
             stream: greeted.stream,
@@ -203,12 +207,14 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             // First decode the bytes that the handshake read beyond its own replies.
             self.decode()?;
         }
+
         loop {
             if self.shared.link.observers.iter().any(|observer| observer.poll_ready(cx).is_pending()) {
                 // The silence is ours, and not the node's.
                 self.watch.read_since_check = true;
                 return Ok(());
             }
+
             let mut room = ReadBuf::new(self.input.get_mut(self.filled..).unwrap_or_default());
             match Pin::new(&mut self.stream).poll_read(cx, &mut room) {
                 Poll::Pending => return Ok(()),
@@ -219,6 +225,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             if len == 0 {
                 return Err(LinkError::ClosedByPeer);
             }
+
             self.filled += len;
             self.watch.read_since_check = true;
             self.decode()?;
@@ -237,6 +244,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                     return Err(error.into());
                 }
             };
+
             start += decoded.consumed;
             match decoded.value {
                 Some(Value::Push(message)) if !confirms_subscription(&message) => {
@@ -255,6 +263,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                 None => break,
             }
         }
+
         self.input.copy_within(start..self.filled, 0);
         self.filled -= start;
         self.resize_read_buffer();
@@ -313,19 +322,23 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                     }
                 }
             }
+
             // Flush even without new output: TLS may still hold bytes that a full socket did not take last time.
             if let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx) {
                 return Err(error.into());
             }
+
             self.output.clear();
             self.output_written = 0;
             if self.output.capacity() > RETAINED_OUTPUT_CAPACITY_MAX {
                 self.output = Vec::new();
             }
+
             let mut queue = self.shared.queue.lock();
             queue.mark_output_written();
             self.earliest = queue.earliest_deadline();
             self.closed = matches!(queue.status, Status::Closed);
+
             if self.demoted.has_changed().unwrap_or(false)
                 && let Some((name, error)) = &*self.demoted.borrow_and_update()
                 && *name == self.shared.name
@@ -335,6 +348,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             if let Some(error) = self.read_only.take_if(|_| !queue.awaits_reply(self.written)) {
                 return Err(LinkError::Refused(error));
             }
+
             if !queue.has_output() || self.read_only.is_some() {
                 queue.register_driver_waker(cx.waker());
                 return Ok(());
@@ -345,6 +359,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                 cx.waker().wake_by_ref();
                 return Ok(());
             }
+
             self.has_yielded_before_write = false;
             queue.take_output(&mut self.output);
         }
@@ -365,6 +380,7 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
                 self.check_liveness(now, cx)?;
             }
         }
+
         let next = self.earliest.map_or(self.watch.check_at, |earliest| earliest.min(self.watch.check_at));
         if fired || next < self.timer_at {
             self.timer_at = next;
@@ -385,18 +401,21 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
         // A node that is still receiving a long request is alive, although it cannot reply yet.
         let is_writing = self.watch.written_since_check && self.output_written < self.output.len();
         let is_silent = waits && was_quiet && !is_writing;
+
         self.watch.silent_since = if is_silent { self.watch.silent_since.or(Some(now)) } else { None };
         if let Some(since) = self.watch.silent_since
             && now.duration_since(since) >= link.silence_max
         {
             return Err(LinkError::Silent(link.silence_max));
         }
+
         let idle = !waits && was_quiet && !self.watch.written_since_check;
         if idle {
             queue.enqueue_without_caller(now + link.keepalive, b"*1\r\n$4\r\nPING\r\n");
             // Poll this task again, so that it writes the PING.
             cx.waker().wake_by_ref();
         }
+
         (self.watch.read_since_check, self.watch.written_since_check) = (false, false);
         let interval = if queue.in_flight() > 0 { silence_check_interval(link.silence_max) } else { link.keepalive };
         self.watch.check_at = now + interval.min(link.keepalive);
@@ -462,6 +481,7 @@ mod tests {
             &conn.shared,
             EstablishedStream { stream: BufWriter::new(near), decoder, rest: Vec::new() },
         );
+
         let ping = Cmd::new("PING");
         let mut received = [0; 14];
         tokio::select! {

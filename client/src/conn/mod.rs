@@ -206,6 +206,7 @@ impl Shared {
                 };
             }
         }
+
         wakers.into_iter().for_each(std::task::Waker::wake);
     }
 

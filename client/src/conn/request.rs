@@ -51,10 +51,12 @@ impl Payload<'_> {
             Self::One(cmd) => std::slice::from_ref(cmd),
             Self::Many(commands) | Self::Transaction(commands) => commands,
         };
+
         for cmd in commands {
             cmd.encode_to(out);
             first_len.get_or_insert(out.len() - before);
         }
+
         match self {
             Self::Transaction(_) => out.len() - before,
             Self::One(_) | Self::Many(_) => first_len.unwrap_or(0),
@@ -87,6 +89,7 @@ impl<'a> Request<'a> {
         if payload.command_count() == 0 {
             return Ok(Some(Outcome::Many(Vec::new())));
         }
+
         loop {
             let encode = |out: &mut Vec<u8>| payload.encode_to(out);
             let taken = match payload {
@@ -95,6 +98,7 @@ impl<'a> Request<'a> {
                 }
                 _ => self.conn.queue().enqueue(payload.command_count(), self.deadline, cx.waker(), encode),
             };
+
             match taken {
                 Ok((slot, driver)) => {
                     self.state = State::Waiting(slot);

@@ -70,6 +70,7 @@ fn describe(value: &Value) -> String {
         let more = if bytes.len() > PREVIEW_BYTES { "…" } else { "" };
         format!("{kind} {shown:?}{more}")
     };
+
     match value {
         Value::Null => "null".to_owned(),
         Value::Simple(bytes) => text("the status", bytes),
@@ -222,6 +223,7 @@ fn convert_elements<T: FromValue>(value: Value, wanted: &'static str) -> Result<
             if values.len() % 2 == 1 {
                 return Err(ConvertError::new(wanted, &Value::Array(values)));
             }
+
             let mut pairs = Vec::with_capacity(values.len() / 2);
             let mut values = values.into_iter();
             while let (Some(key), Some(value)) = (values.next(), values.next()) {

@@ -44,6 +44,7 @@ fn only_what_was_certainly_not_executed_is_safe_to_retry() {
         (server("WRONGTYPE x"), false),
         (server("ERR outcome unknown"), false),
     ];
+
     for (error, safe) in cases {
         assert_eq!(error.is_retry_safe(), safe, "{error}");
         assert!(!(safe && error.may_have_executed()), "{error}");

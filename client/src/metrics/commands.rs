@@ -60,6 +60,7 @@ impl NodeMetrics {
             let spec = u16::try_from(place).ok().filter(|_| place != UNKNOWN_COMMAND_INDEX).map(command::spec);
             let succeeded = requests.succeeded.snapshot();
             let failed = requests.failed.snapshot();
+
             let name = family_of(spec);
             let known = families.iter().position(|family| family.family == name).unwrap_or_else(|| {
                 families.push(FamilySnapshot { family: name, errors: 0, latency: HistogramSnapshot::default() });
@@ -69,8 +70,10 @@ impl NodeMetrics {
             family.errors += failed.count();
             family.latency.merge(&succeeded);
             family.latency.merge(&failed);
+
             commands.push(CommandSnapshot { command: spec.map_or("other", |spec| spec.name), succeeded, failed });
         }
+
         families.sort_unstable_by_key(|family| family.family);
         NodeSnapshot { node, hedges: self.hedges.get(), families, commands }
     }

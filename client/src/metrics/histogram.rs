@@ -79,6 +79,7 @@ impl HistogramSnapshot {
         let rank = (self.count() as f64 * quantile.clamp(0.0, 1.0)).max(1.0);
         let mut seen = 0.0;
         let mut start_us = 0;
+
         for (end_us, count) in self.buckets() {
             let end_us = end_us.unwrap_or(2 * start_us);
             if count > 0 && seen + count as f64 >= rank {

@@ -85,11 +85,13 @@ impl PrometheusCollector {
                 })
             })
         };
+
         let mut errors =
             encoder.encode_descriptor("rondache_client_errors", "Requests that failed", None, MetricType::Counter)?;
         for (labels, family) in rows() {
             ConstCounter::new(family.errors).encode(errors.encode_family(&labels)?)?;
         }
+
         let about = "Reads sent to a node because another copy was slow";
         let mut hedges = encoder.encode_descriptor("rondache_client_hedges", about, None, MetricType::Counter)?;
         for (name, client) in &clients {
@@ -98,12 +100,14 @@ impl PrometheusCollector {
                 ConstCounter::new(node.hedges).encode(hedges.encode_family(&labels)?)?;
             }
         }
+
         let about = "How long requests took, in seconds";
         let mut latency =
             encoder.encode_descriptor("rondache_client_latency_seconds", about, None, MetricType::Histogram)?;
         for (labels, family) in rows() {
             encode_histogram(&family.latency, &mut latency.encode_family(&labels)?)?;
         }
+
         self.encode_operations(encoder, &clients)
     }
 
@@ -117,6 +121,7 @@ impl PrometheusCollector {
         let name = "db_client_operation_duration_seconds";
         let about = "Duration of database client operations";
         let mut duration = encoder.encode_descriptor(name, about, None, MetricType::Histogram)?;
+
         for (name, client) in clients {
             for node in &client.nodes {
                 let (address, port) = node.node.rsplit_once(':').unwrap_or((&node.node, ""));
@@ -130,6 +135,7 @@ impl PrometheusCollector {
                         ("server_address", address),
                         ("server_port", port),
                     ];
+
                     if command.succeeded.count() > 0 {
                         encode_histogram(&command.succeeded, &mut duration.encode_family(&labels)?)?;
                     }
@@ -150,6 +156,7 @@ impl PrometheusCollector {
         let rows = || {
             tables.iter().map(|(cache, table)| ([("cache", cache.as_str()), ("table", table.table.as_str())], table))
         };
+
         for (index, (counter, about, _)) in TableCounts::default().iter().enumerate() {
             let name = format!("rondache_cache_{counter}");
             let mut metric =
@@ -159,6 +166,7 @@ impl PrometheusCollector {
                 ConstCounter::new(value).encode(metric.encode_family(&labels)?)?;
             }
         }
+
         let about = "How long loaders took, in seconds";
         let mut load_time =
             encoder.encode_descriptor("rondache_cache_load_seconds", about, None, MetricType::Histogram)?;
@@ -207,12 +215,14 @@ mod tests {
         cache.counters.hits.add(3);
         cache.load_time.record(Duration::from_millis(40));
         node.record(None, Duration::from_micros(80), false);
+
         let client = ClientSnapshot { nodes: vec![node.snapshot("a:1".into())] };
         let collector = PrometheusCollector::default()
             .client("main", move || client.clone())
             .cache("shop", move || vec![cache.snapshot("user")]);
         let mut registry = Registry::default();
         registry.register_collector(Box::new(collector));
+
         let mut text = String::new();
         assert!(encode(&mut text, &registry).is_ok());
         for line in [

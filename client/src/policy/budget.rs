@@ -107,6 +107,7 @@ mod tests {
             let budget = ExtraRequestBudget::new(BudgetConfig { share, burst });
             let mut regular = 0u32;
             let mut extra = 0u32;
+
             for is_regular in is_regular {
                 if is_regular {
                     budget.deposit();

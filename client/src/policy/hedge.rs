@@ -109,18 +109,21 @@ impl Hedger {
         let Some(delay) = delay else {
             return RaceWinner::First(read.await);
         };
+
         let mut read = pin!(read);
         tokio::select! {
             biased;
             answer = &mut read => return RaceWinner::First(answer),
             () = tokio::time::sleep(delay) => {}
         }
+
         if self.budget.available() == 0 {
             return RaceWinner::First(read.await);
         }
         let Some(hedge) = hedge().filter(|_| self.budget.try_spend()) else {
             return RaceWinner::First(read.await);
         };
+
         let mut hedge = pin!(hedge);
         tokio::select! {
             biased;

@@ -86,14 +86,17 @@ impl Client {
         if channels.is_empty() {
             return Err(RequestError::Arguments(commands[1].to_owned()).into());
         }
+
         let started = Instant::now();
         self.inner.wait_until_ready(started + self.deadline).await?;
+
         let inner = Arc::downgrade(&self.inner);
         let mailbox = Arc::<Mailbox>::default();
         let session =
             Session { inner, commands, slot, channels: channels.into_iter().collect(), mailbox: mailbox.clone() };
         let timed_out = |_| ClientError::Timeout { node: "any node".into(), sent: false, after: self.deadline };
         let conn = tokio::time::timeout(self.deadline, session.subscribe(None, true)).await.map_err(timed_out)??;
+
         let closed = wait_until_closed(self.inner.watch_state());
         let task = tokio::spawn(async {
             tokio::select! {

@@ -126,6 +126,7 @@ impl Session {
                 Err(error) if is_first && !error.is_retry_safe() && !error.may_have_executed() => return Err(error),
                 Err(_) => avoid = Some(conn.addr().clone()),
             }
+
             conn.close();
             self.inner.upgrade().ok_or(ClientError::Closed)?.refresher.request();
             sleep(BACKOFF.delay(failures, &mut fastrand::Rng::new())).await;
@@ -136,6 +137,7 @@ impl Session {
     fn connection(&self, avoid: Option<&HostPort>) -> Result<Conn, ClientError> {
         let inner = self.inner.upgrade().ok_or(ClientError::Closed)?;
         let topology = inner.topology();
+
         // A main port has the messages of all slots, also while they move.
         let owner = self.slot.filter(|_| !topology.entry_nodes_forward).and_then(|slot| topology.owner(slot));
         let others = topology
@@ -146,6 +148,7 @@ impl Session {
             .or(fastrand::choice(Vec::from_iter(others)))
             .or_else(|| topology.next_entry_node(avoid))
             .ok_or(ClientError::Closed)?;
+
         let config = LinkConfig {
             observers: vec![self.mailbox.clone()],
             keepalive: 4 * PING_INTERVAL,
@@ -167,6 +170,7 @@ impl Session {
                 true => self.channels.insert(channel.clone()),
                 false => self.channels.remove(channel),
             });
+
             tokio::select! {
                 biased;
                 sent = self.send(conn, Vec::from_iter(changes), false) => sent?,
@@ -190,6 +194,7 @@ impl Session {
             if is_silent && has_reply {
                 return Ok(());
             }
+
             let other = self.connection(Some(conn.addr()))?;
             has_reply =
                 is_silent && matches!(timeout(patience / 2, self.send(&other, Vec::new(), false)).await, Ok(Ok(())));
@@ -205,6 +210,7 @@ impl Session {
                 .map(|(channel, is_wanted)| Cmd::new(self.commands[usize::from(is_wanted)]).arg(channel)),
         );
         cmds.push(Cmd::new("PING"));
+
         // A slow reader delays the replies. The connection itself ends if the node is silent.
         let deadline = Instant::now() + clamp_duration(Duration::MAX);
         let replies = match conn.request(Payload::Many(&Vec::from_iter(&cmds)), deadline).await {
@@ -213,6 +219,7 @@ impl Session {
             Ok(Outcome::Failed(failure)) => return Err(request_error(conn.name(), &failure, Duration::ZERO)),
             Err(refusal) => return Err(refusal_error(conn.name(), refusal)),
         };
+
         for error in replies.into_iter().take(cmds.len() - 1).filter_map(|reply| reply_to_result(reply).err()) {
             if is_first || error.code() != Some("NOPERM") {
                 return Err(error);

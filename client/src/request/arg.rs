@@ -226,6 +226,7 @@ impl<'a> Iterator for Arguments<'a> {
             }
             len = len * 10 + usize::from(byte - b'0');
         }
+
         let start = at + 1;
         let arg = self.rest.get(start..start + len)?;
         self.rest = self.rest.get(start + len + 2..).unwrap_or_default();

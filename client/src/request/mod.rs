@@ -235,6 +235,7 @@ impl Cmd {
         if !spec.flags.intersects(Flags::WRITE | Flags::ADMIN) {
             return if spec.flags.contains(Flags::IDEMPOTENT) { ResendRule::Always } else { ResendRule::Never };
         }
+
         let args: Vec<&[u8]> = self.iter().collect();
         match spec.is_idempotent_call(args.len(), |index| args.get(index).copied().unwrap_or_default()) {
             true => ResendRule::IfNodeIsGone,

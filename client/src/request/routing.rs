@@ -55,6 +55,7 @@ impl Cmd {
         let args: Vec<&[u8]> = self.iter().collect();
         // Use the subcommand's spec if there is one. Its key indexes refer to the full argument list.
         let spec = args.get(1).and_then(|name| spec.subcommand(name)).map_or(spec, |(_, sub)| sub);
+
         let mut slot = None;
         let mut differ = false;
         let arg = |index: usize| args.get(index).copied().unwrap_or_default();
@@ -63,6 +64,7 @@ impl Cmd {
             differ |= *slot.get_or_insert(found) != found;
         })
         .map_err(|_| self.invalid_arguments_error())?;
+
         match slot {
             None => Ok(Routing::Any),
             Some(slot) if !differ => Ok(Routing::Slot(slot)),
@@ -83,12 +85,14 @@ impl Cmd {
         if !args.len().is_multiple_of(step) {
             return Err(wrong());
         }
+
         let mut order: Vec<(u16, usize)> = Vec::with_capacity(args.len() / step);
         for (position, entry) in args.chunks(step).enumerate() {
             order.push((entry.first().map_or(0, |key| slot_of(key)), position));
         }
         // Sort by slot, then by original position, so that the last value still wins if a key occurs twice.
         order.sort_unstable();
+
         let name = String::from_utf8_lossy(self.name());
         let mut parts: Vec<(Cmd, Vec<usize>)> = Vec::new();
         for run in order.chunk_by(|a, b| a.0 == b.0) {

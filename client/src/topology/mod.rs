@@ -168,6 +168,7 @@ impl Topology {
     ) -> Self {
         let mut nodes: Vec<Arc<NodeLink>> = Vec::new();
         let mut traits: Vec<ListedNode> = Vec::new();
+
         // Returns a node's index in `nodes`, and adds the node if it is new. CLUSTER SLOTS lists a Rondache node under
         // two ports: a writable one where it is the owner, and a read-only one where it is a replica. Owners are added
         // first, so that the writable port is kept.
@@ -185,6 +186,7 @@ impl Topology {
         for range in ranges {
             place(&range.owner);
         }
+
         let owners: Box<[AtomicU16]> = (0..SLOTS).map(|_| AtomicU16::new(NO_OWNER)).collect();
         let mut replicas_of = vec![0u16; usize::from(SLOTS)];
         let mut replicas: Vec<Box<[u16]>> = vec![Box::default()];
@@ -195,11 +197,13 @@ impl Topology {
                 replicas.push(group);
                 replicas.len() - 1
             });
+
             let span = usize::from(range.first)..=usize::from(range.last);
             owners.get(span.clone()).unwrap_or_default().iter().for_each(|slot| slot.store(owner, Ordering::Relaxed));
             let group_place = u16::try_from(group_place).unwrap_or(0);
             replicas_of.get_mut(span).unwrap_or_default().fill(group_place);
         }
+
         nodes.iter().for_each(|node| node.was_listed.store(true, Ordering::Relaxed));
         let next_entry = AtomicUsize::new(fastrand::usize(..1 << 16));
         let replicas_of = replicas_of.into();
@@ -266,12 +270,14 @@ impl Topology {
             (0..count).filter_map(move |step| candidates.get((start.wrapping_add(step)) % count))
         };
         let wanted = |link: &&Arc<NodeLink>| avoid.is_none_or(|avoid| link.addr != *avoid);
+
         // Often only the seed's main port is connected. While the seed dies, that port can still take a write, which
         // must not be resent. So a node that replies at its redirect port is better than `avoid`.
         let replies_elsewhere = |link: &NodeLink| {
             let mut nodes = self.nodes.iter().zip(&self.traits);
             nodes.any(|(node, listed)| node.is_responsive() && listed.main_addr().as_ref() == Some(&link.addr))
         };
+
         in_turn()
             .find(|link| wanted(link) && link.is_up() && link.is_responsive())
             .or_else(|| in_turn().find(|link| wanted(link) && link.is_responsive()))
@@ -343,6 +349,7 @@ mod tests {
         let conn = |addr: &HostPort| Conn::new(addr.clone(), Arc::default(), Arc::default());
         let link = |addr: &HostPort| Arc::new(NodeLink::new(addr.clone(), Box::default(), conn(addr), 0.5));
         let topology = Topology::cluster(&ranges, Vec::new(), true, link);
+
         let readers = |slot| topology.read_nodes(slot).map(|reader| reader.link.addr.port).collect::<Vec<_>>();
         assert_eq!((readers(0), readers(10)), (vec![8002, 8001], vec![8001, 10_003]));
     }

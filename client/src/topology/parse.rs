@@ -45,6 +45,7 @@ pub(crate) fn parse_slot_ranges(reply: &Value, asked: &HostPort) -> Option<Vec<S
     let Value::Array(entries) = reply else {
         return None;
     };
+
     let mut nodes = std::collections::HashSet::new();
     let mut ranges = Vec::new();
     for entry in entries.iter().take(RANGES_MAX) {
@@ -58,6 +59,7 @@ pub(crate) fn parse_slot_ranges(reply: &Value, asked: &HostPort) -> Option<Vec<S
         }
         ranges.push(range);
     }
+
     // If there are entries but none is valid, the reply is not a slot table.
     (entries.is_empty() || !ranges.is_empty()).then_some(ranges)
 }
@@ -69,11 +71,13 @@ fn parse_slot_range(entry: &Value, asked: &HostPort) -> Option<SlotRange> {
     let [Value::Integer(first), Value::Integer(last), owner, replicas @ ..] = fields.as_slice() else {
         return None;
     };
+
     let first = u16::try_from(*first).ok()?;
     let last = u16::try_from(*last).ok()?;
     if first > last || last >= SLOTS {
         return None;
     }
+
     let owner = parse_node(owner, asked)?;
     let replicas = replicas.iter().take(REPLICAS_MAX).filter_map(|replica| parse_node(replica, asked));
     let replicas = replicas.filter(|replica| replica.addr != owner.addr).collect();
@@ -87,11 +91,13 @@ fn parse_node(value: &Value, asked: &HostPort) -> Option<ListedNode> {
     let [host, Value::Integer(port), more @ ..] = fields.as_slice() else {
         return None;
     };
+
     let port = u16::try_from(*port).ok().filter(|port| *port > 0)?;
     let host = match host {
         Value::Null => "",
         text => std::str::from_utf8(text.as_bytes()?).ok()?,
     };
+
     let metadata = more.get(1);
     let listed = |addr| ListedNode {
         addr,
@@ -99,6 +105,7 @@ fn parse_node(value: &Value, asked: &HostPort) -> Option<ListedNode> {
         zone: zone_of(metadata),
         weight: weight_of(metadata),
     };
+
     // A node that does not know its own address sends "?".
     if host.is_empty() || host == "?" {
         return Some(listed(HostPort { host: asked.host.clone(), port }));
@@ -212,10 +219,12 @@ mod tests {
             Value::Null,
             Value::Array(vec![]),
         ];
+
         for bad in bad {
             assert_eq!(parse_entries(vec![bad.clone(), good.clone()]).map(|ranges| ranges.len()), Some(1), "{bad:?}");
             assert_eq!(parse_entries(vec![bad]), None);
         }
+
         assert_eq!(parse_entries(vec![]), Some(vec![]));
         assert_eq!(parse_slot_ranges(&text("x"), &HostPort::new("a", 1)), None);
     }

@@ -45,9 +45,11 @@ impl NodeRegistry {
         if let Some(link) = links.get(addr) {
             return link.clone();
         }
+
         if links.len() >= KNOWN_NODES_SOFT_LIMIT {
             links.retain(|_, link| Arc::strong_count(link) > 1);
         }
+
         let conn = |config: &Arc<LinkConfig>| Conn::new(addr.clone(), config.clone(), self.runtime.clone());
         let conns = (0..self.connections).map(|_| conn(&self.link_config)).collect();
         let side_conn = conn(&self.side_link_config);

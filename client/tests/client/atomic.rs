@@ -49,14 +49,17 @@ async fn a_transaction_on_watched_keys_runs_only_if_nobody_changed_them() {
     let node = TestNode::start();
     let client = node.client().await;
     client.set("{k}1", 1).await.expect("SET");
+
     let watch = client.watch(["{k}1", "{k}2"]).await.expect("WATCH");
     assert_eq!(watch.read(cmd::get::<i64>("{k}1")).await.expect("GET"), 1);
     assert_eq!(watch.transaction(cmd::incr("{k}1")).await.expect("EXEC"), Some(2));
+
     // The second watch reuses the connection of the first.
     let watch = client.watch(["{k}1", "{k}2"]).await.expect("WATCH");
     client.set("{k}2", "changed").await.expect("SET");
     assert_eq!(watch.transaction(cmd::incr("{k}1")).await.expect("EXEC"), None);
     assert_eq!(client.get::<i64>("{k}1").await.expect("GET"), 2);
+
     let watch = client.watch("{k}1").await.expect("WATCH");
     let error = watch.transaction(cmd::incr("other")).await.expect_err("another slot");
     assert!(matches!(error, ClientError::Request(RequestError::CrossSlot(_))), "{error}");
@@ -92,6 +95,7 @@ async fn no_update_is_lost_among_many() {
     const UPDATES: u32 = 25;
     let node = TestNode::start();
     let client = node.client().await;
+
     let mut tasks = JoinSet::new();
     for _ in 0..TASKS {
         let client = client.clone();
@@ -105,6 +109,7 @@ async fn no_update_is_lost_among_many() {
     while let Some(done) = tasks.join_next().await {
         done.expect("a task ended well");
     }
+
     assert_eq!(client.get::<u32>("count").await.expect("GET"), TASKS * UPDATES);
 }
 

@@ -22,6 +22,7 @@ async fn what_was_set_is_read() {
 async fn many_tasks_get_their_own_replies() {
     let node = TestNode::start();
     let client = node.client().await;
+
     let mut tasks = JoinSet::new();
     for task in 0..64 {
         let client = client.clone();
@@ -34,6 +35,7 @@ async fn many_tasks_get_their_own_replies() {
             }
         });
     }
+
     while let Some(done) = tasks.join_next().await {
         done.expect("a task ended well");
     }

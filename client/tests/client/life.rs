@@ -89,9 +89,11 @@ async fn a_node_that_goes_away_and_comes_back_is_found_again() {
     let address: SocketAddr = node.address().parse().expect("an address");
     let client = node.client().await;
     client.set("k", "v").await.expect("SET");
+
     node.stop();
     let lost = async { while client.set("k", "v").await.is_ok() {} };
     timeout(TEST_TIMEOUT, lost).await.expect("the loss is noticed");
+
     let _node = TestNode::start_with(|settings| settings.listen = vec![address]);
     let found = async {
         while client.set("k", "v").await.is_err() {
@@ -111,6 +113,7 @@ fn a_client_outlives_the_runtime_that_it_was_built_in() {
     let node = TestNode::start();
     // The client is built outside a runtime, like a static one.
     let client = node.client_builder().build_lazy().expect("good settings");
+
     for runtime in runtimes() {
         runtime.block_on(async {
             let calls = async {
@@ -131,6 +134,7 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
     let client = first.block_on(node.client());
     let calling = client.clone();
     let other = client.clone();
+
     let has_ended = Arc::new(AtomicBool::new(false));
     let seen = has_ended.clone();
     let running = second.spawn(async move {
@@ -143,6 +147,7 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
             }
         }
     });
+
     first.block_on(async { other.set("k", "v").await }).expect("SET");
     drop(first);
     has_ended.store(true, Ordering::SeqCst);
@@ -154,12 +159,14 @@ async fn closing_ends_subscriptions_and_blocking_calls_at_once() {
     let node = TestNode::start();
     let client = node.client().await.with_deadline(6 * TEST_TIMEOUT);
     let mut news = client.subscribe(["news"]).await.expect("SUBSCRIBE");
+
     let waiter = client.clone();
     let waiting = tokio::spawn(async move { waiter.blpop::<String>(["list"], Duration::ZERO).await });
     let mut blocked = String::new();
     while !blocked.contains("blocked_clients:1") {
         blocked = client.info("clients").await.expect("INFO");
     }
+
     let started = Instant::now();
     client.close().await;
     assert_eq!(news.next().await, None);
@@ -186,6 +193,7 @@ async fn a_huge_value_does_not_make_other_calls_fail() {
     let huge = vec![b'x'; 100 << 20];
     let writer = client.clone();
     let other = client.clone();
+
     let writing = tokio::spawn(async move { writer.set("huge", huge).await });
     let mut calls = 0;
     while !writing.is_finished() {
@@ -193,6 +201,7 @@ async fn a_huge_value_does_not_make_other_calls_fail() {
         calls += 1;
     }
     writing.await.expect("a task").expect("SET");
+
     assert!(calls > 1, "the small calls waited for the huge one");
     assert_eq!(client.strlen("huge").await.expect("STRLEN"), 100 << 20);
 }

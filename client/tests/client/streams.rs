@@ -12,14 +12,17 @@ async fn a_walk_meets_every_key_and_member() {
     let node = TestNode::start();
     let client = node.client().await;
     client.mset((0..1000).map(|number| (format!("k:{number}"), number))).await.expect("MSET");
+
     let keys: BTreeSet<String> = client.scan("k:*", 50).collect::<Result<_, _>>().await.expect("SCAN");
     assert_eq!(keys.len(), 1000);
     let none: Vec<String> = client.scan("nothing*", 50).collect::<Result<_, _>>().await.expect("SCAN");
     assert!(none.is_empty());
+
     client.hset_many("h", (0..500).map(|number| (number, number * 2))).await.expect("HSET");
     let pairs: BTreeSet<(u32, u32)> = client.hscan("h", "*", 10).collect::<Result<_, _>>().await.expect("HSCAN");
     assert_eq!(pairs.len(), 500);
     assert!(pairs.iter().all(|(field, value)| value == &(field * 2)));
+
     let hashes: Vec<String> = client.scan_type("hash", "*", 500).collect::<Result<_, _>>().await.expect("SCAN");
     assert_eq!(hashes, ["h"]);
 }
@@ -45,6 +48,7 @@ async fn channels_can_be_added_and_removed() {
     let node = TestNode::start();
     let client = node.client().await;
     let mut news = client.subscribe("a").await.expect("SUBSCRIBE");
+
     news.add("b");
     news.remove("a");
     while client.publish("b", "hello").await.expect("PUBLISH") == 0 {
@@ -53,6 +57,7 @@ async fn channels_can_be_added_and_removed() {
     while client.publish("a", "nobody").await.expect("PUBLISH") > 0 {
         tokio::task::yield_now().await;
     }
+
     let message = loop {
         let message = news.next_message().await.expect("open");
         if &message.channel[..] == b"b" {

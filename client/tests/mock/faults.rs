@@ -66,6 +66,7 @@ async fn nonsense_on_the_wire_ends_the_connection_and_nothing_else() {
             MockNode::start(misbehave_at_first(1, move || MockAction::reply(nonsense), || MockAction::reply(":7\r\n")))
                 .await;
         let client = node.client_builder().deadline(Duration::from_secs(2)).build().await.expect("a node");
+
         let _ = client.cmd(Cmd::new("INCR").arg("k")).await;
         let mut reply = client.query::<i64>(Cmd::new("STRLEN").arg("k")).await;
         if reply.is_err() {
@@ -111,6 +112,7 @@ async fn a_silent_attempt_is_repeated_if_that_is_safe() {
     let patience = Duration::from_secs(20);
     let builder = node.client_builder().attempt_timeout(patience / 10).silence_max(patience).deadline(patience);
     let client = builder.build().await.expect("a node");
+
     // The node ignores the first attempt, so the client matches the second attempt's reply to the abandoned first one.
     // The node then closes the connection, and the third attempt succeeds on a new connection.
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
@@ -152,6 +154,7 @@ async fn many_tasks_survive_a_node_that_closes_every_tenth_time() {
     })
     .await;
     let client = Arc::new(node.client_builder().deadline(Duration::from_secs(20)).build().await.expect("a node"));
+
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..8 {
         let client = client.clone();
@@ -162,6 +165,7 @@ async fn many_tasks_survive_a_node_that_closes_every_tenth_time() {
             }
         });
     }
+
     while let Some(done) = tasks.join_next().await {
         done.expect("every reply was its own");
     }

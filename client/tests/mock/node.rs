@@ -60,6 +60,7 @@ impl MockNode {
         let asked = Arc::new(AtomicUsize::new(0));
         let greetings = Arc::<Mutex<Vec<String>>>::default();
         let script: CommandHandler = Arc::new(script);
+
         let count = asked.clone();
         let heard = greetings.clone();
         let task = tokio::spawn(async move {
@@ -133,6 +134,7 @@ async fn serve_connection(
                     script(&words)
                 }
             };
+
             let (text, ends) = match act {
                 MockAction::Reply(text) => (text, false),
                 MockAction::ReplyAndClose(text) => (text, true),
@@ -143,6 +145,7 @@ async fn serve_connection(
                 return;
             }
         }
+
         let mut chunk = [0; 4096];
         match stream.read(&mut chunk).await {
             Ok(len @ 1..) => buf.extend_from_slice(&chunk[..len]),
@@ -161,6 +164,7 @@ fn parse_request(buf: &[u8]) -> Option<(Vec<String>, usize)> {
         *at += end + 2;
         Some(number)
     };
+
     let count = number(&mut at)?;
     let mut words = Vec::new();
     for _ in 0..count {

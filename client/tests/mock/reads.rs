@@ -57,6 +57,7 @@ async fn reads_are_dealt_out_and_writes_go_to_the_owner() {
     ] {
         let [owner, replica] = start_owner_and_replica(replying_with("v"), replying_with("v")).await;
         let client = builder_with_read_policy(&owner, policy).build().await.expect("a topology");
+
         for number in 0..64 {
             client.get::<String>(number).await.expect("GET");
         }
@@ -67,6 +68,7 @@ async fn reads_are_dealt_out_and_writes_go_to_the_owner() {
             owner.command_count(),
             replica.command_count()
         );
+
         let before = replica.command_count();
         for number in 0..16 {
             client.append(number, "x").await.expect_err("a string is no length");
@@ -137,6 +139,7 @@ async fn read_follows_redirect_from_former_replica_to_owner() {
     let replica_listens = listen().await;
     let a = owner_listens.local_addr().expect("a");
     let b = replica_listens.local_addr().expect("b");
+
     let slots = move || MockAction::reply(owner_and_replica_slots_reply(a, b));
     let owner =
         MockNode::serve(
@@ -147,6 +150,7 @@ async fn read_follows_redirect_from_former_replica_to_owner() {
         () if is_command(words, "CLUSTER") => slots(),
         () => MockAction::reply(format!("-MOVED 12182 {a}\r\n")),
     });
+
     let client =
         builder_with_read_policy(&owner, ReadPolicy::SameZoneFirst).zone("west").build().await.expect("a topology");
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
@@ -156,6 +160,7 @@ async fn read_follows_redirect_from_former_replica_to_owner() {
 async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
     let delay = Duration::from_millis(200);
     let patience = Duration::from_secs(10);
+
     // The node is fast at first, so that the client can recognize a slow read.
     let is_slow = Arc::new(AtomicBool::new(false));
     let seen = is_slow.clone();
@@ -164,17 +169,21 @@ async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
         true => MockAction::Ignore,
     };
     let [owner, _copy] = start_owner_and_replica(replying_with("owner"), replica_is).await;
+
     let hedge = HedgeConfig::default().with_delays(delay, delay * 2).with_budget(0.0, 3);
     let builder = builder_with_read_policy(&owner, ReadPolicy::SameZoneFirst).zone("west").hedge(hedge);
     let builder = builder.attempt_timeout(patience).silence_max(patience).deadline(patience);
     let client = builder.build().await.expect("a topology");
+
     for number in 0..40 {
         assert_eq!(client.get::<String>(number).await.expect("GET"), "replica");
     }
+
     is_slow.store(true, Ordering::SeqCst);
     for _ in 0..3 {
         assert_eq!(client.get::<String>("k").await.expect("GET"), "owner");
     }
+
     let error = client.with_deadline(delay * 3).get::<String>("k").await.expect_err("no hedge is left");
     assert!(matches!(error, ClientError::Timeout { .. }), "{error}");
     let hedges: u64 = client.metrics().nodes.iter().map(|node| node.hedges).sum();

@@ -12,6 +12,7 @@ async fn a_redirection_is_followed_and_remembered() {
     let new = listen().await;
     let new_addr = new.local_addr().expect("it listens");
     let old_addr = old.local_addr().expect("it listens");
+
     // The client knows both nodes, because each is listed with a part of the slots.
     let slots = move |first: u16| {
         let node = |port: u16| format!("*3\r\n$9\r\n127.0.0.1\r\n:{port}\r\n$1\r\nx\r\n");
@@ -26,10 +27,12 @@ async fn a_redirection_is_followed_and_remembered() {
         () if is_command(words, "CLUSTER") => MockAction::reply(slots(old_addr.port())),
         () => MockAction::reply("$1\r\nv\r\n"),
     });
+
     let client = old.client_builder().build().await.expect("a topology");
     assert!(client.is_cluster());
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
     assert_eq!((old.command_count(), new.command_count()), (1, 1));
+
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
     assert_eq!(new.command_count(), 2);
 }
@@ -40,6 +43,7 @@ async fn nodes_that_point_at_each_other_are_given_up_on() {
     let b = listen().await;
     let a_addr = a.local_addr().expect("a");
     let b_addr = b.local_addr().expect("b");
+
     let script = move |other| {
         move |words: &[String]| {
             if is_command(words, "CLUSTER") {
@@ -51,6 +55,7 @@ async fn nodes_that_point_at_each_other_are_given_up_on() {
     };
     let a = MockNode::serve(a, script(b_addr));
     let b = MockNode::serve(b, script(a_addr));
+
     let client = a.client_builder().redirects_max(5).build().await.expect("a topology");
     let error = client.get::<String>("foo").await.expect_err("a loop");
     assert!(matches!(error, ClientError::Redirects { count: 5, .. }), "{error}");
@@ -63,10 +68,12 @@ async fn a_storm_of_redirections_asks_for_the_topology_once_in_a_while() {
         Arc,
         atomic::{AtomicUsize, Ordering},
     };
+
     let a = listen().await;
     let b = listen().await;
     let a_addr = a.local_addr().expect("a");
     let b_addr = b.local_addr().expect("b");
+
     let refreshes = Arc::new(AtomicUsize::new(0));
     let counter = refreshes.clone();
     let a = MockNode::serve(a, move |words| {
@@ -78,6 +85,7 @@ async fn a_storm_of_redirections_asks_for_the_topology_once_in_a_while() {
         }
     });
     let _b = MockNode::serve(b, |_| MockAction::reply("$1\r\nv\r\n"));
+
     let client = a.client_builder().build().await.expect("a topology");
     for number in 0..500 {
         client.get::<String>(number).await.expect("GET");
@@ -96,6 +104,7 @@ async fn a_topology_of_unreachable_nodes_is_survived_through_an_entry() {
         }
     })
     .await;
+
     let client = node.client_builder().build().await.expect("a topology");
     assert_eq!(client.get::<String>("foo").await.expect("through the entry"), "v");
     // A command that was never sent can be sent to another node, even if it is not idempotent.
@@ -108,6 +117,7 @@ async fn try_again_is_tried_again_until_the_deadline() {
     let script = move |words: &[String]| {
         if is_command(words, "CLUSTER") { MockAction::Ignore } else { MockAction::reply(refusal) }
     };
+
     // If the deadline passes during an attempt, the call rightly ends with a timeout. Such a call shows nothing.
     for _ in 0..10 {
         let node = MockNode::start(script).await;
@@ -126,12 +136,14 @@ async fn a_pipeline_follows_redirections_of_single_commands() {
     let b = listen().await;
     let a_addr = a.local_addr().expect("a");
     let b_addr = b.local_addr().expect("b");
+
     let a = MockNode::serve(a, move |words| match () {
         () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(a_addr)),
         () if words.get(1).is_some_and(|key| key == "foo") => MockAction::reply(format!("-MOVED 12182 {b_addr}\r\n")),
         () => MockAction::reply("$1\r\na\r\n"),
     });
     let _b = MockNode::serve(b, |_| MockAction::reply("$1\r\nb\r\n"));
+
     let client = a.client_builder().build().await.expect("a topology");
     let values = client.pipeline(["x", "foo", "y"].map(cmd::get::<String>)).await.expect("all");
     assert_eq!(values, ["a", "b", "a"]);
@@ -143,6 +155,7 @@ async fn pipelines_transactions_and_blocking_commands_follow_ask() {
     let new = listen().await;
     let old_addr = old.local_addr().expect("old");
     let new_addr = new.local_addr().expect("new");
+
     let old = MockNode::serve(old, move |words| match words[0].as_str() {
         "CLUSTER" => MockAction::reply(single_owner_slots_reply(old_addr)),
         "MULTI" => MockAction::reply("+OK\r\n"),
@@ -150,11 +163,13 @@ async fn pipelines_transactions_and_blocking_commands_follow_ask() {
         _ if words.iter().any(|word| word == "stays") => MockAction::reply("+old\r\n"),
         _ => MockAction::reply(format!("-ASK 12182 {new_addr}\r\n")),
     });
+
     let history = parking_lot::Mutex::new(String::new());
     let _new = MockNode::serve(new, move |words| {
         if is_command(words, "CLUSTER") {
             return MockAction::reply(single_owner_slots_reply(old_addr));
         }
+
         let mut history = history.lock();
         let reply = match words[0].as_str() {
             "ASKING" | "MULTI" => "+OK\r\n".to_owned(),
@@ -166,6 +181,7 @@ async fn pipelines_transactions_and_blocking_commands_follow_ask() {
         history.extend([words[0].as_str(), " "]);
         MockAction::reply(reply)
     });
+
     let client = old.client_builder().build().await.expect("a topology");
     let values = client.pipeline(["{foo}1", "stays", "{foo}2"].map(cmd::get::<String>)).await.expect("a pipeline");
     assert_eq!(values, ["{foo}1", "old", "{foo}2"]);
@@ -182,6 +198,7 @@ async fn where_owners_point_at_each_other_an_entry_finds_the_way() {
     let main_addr = main.local_addr().expect("main");
     let a_addr = a.local_addr().expect("a");
     let b_addr = b.local_addr().expect("b");
+
     let slots = move || {
         let port = main_addr.port().to_string();
         let metadata = format!("%1\r\n$9\r\nmain-port\r\n${}\r\n{port}\r\n", port.len());
@@ -196,9 +213,11 @@ async fn where_owners_point_at_each_other_an_entry_finds_the_way() {
     };
     let answer =
         move |words: &[String]| if is_command(words, "CLUSTER") { slots() } else { MockAction::reply("$1\r\nv\r\n") };
+
     let main = MockNode::serve(main, answer);
     let a = MockNode::serve(a, script(b_addr));
     let b = MockNode::serve(b, script(a_addr));
+
     let client = main.client_builder().build().await.expect("a topology");
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
     assert_eq!((a.command_count() + b.command_count(), main.command_count()), (3, 1));
@@ -210,10 +229,12 @@ async fn a_pushed_change_of_the_topology_is_learnt_without_a_redirection() {
         Arc,
         atomic::{AtomicBool, Ordering},
     };
+
     let a = listen().await;
     let b = listen().await;
     let a_addr = a.local_addr().expect("a");
     let b_addr = b.local_addr().expect("b");
+
     let has_moved = Arc::new(AtomicBool::new(false));
     let seen = has_moved.clone();
     let moves = has_moved.clone();
@@ -231,6 +252,7 @@ async fn a_pushed_change_of_the_topology_is_learnt_without_a_redirection() {
         () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(b_addr)),
         () => MockAction::reply("$1\r\nb\r\n"),
     });
+
     let client = a.client_builder().refresh_interval(Duration::from_secs(3600)).build().await.expect("a topology");
     client.set("k", "v").await.expect("SET");
     let learnt = async {
@@ -239,6 +261,7 @@ async fn a_pushed_change_of_the_topology_is_learnt_without_a_redirection() {
         }
     };
     tokio::time::timeout(Duration::from_secs(10), learnt).await.expect("the new topology");
+
     assert_eq!(client.get::<String>("k").await.expect("GET"), "b");
     assert_eq!((a.command_count(), b.command_count()), (1, 1));
 }
@@ -254,6 +277,7 @@ async fn a_transaction_over_several_slots_is_refused_where_nodes_do_not_divide_i
             MockAction::reply("+OK\r\n")
         }
     });
+
     let client = node.client_builder().build().await.expect("a topology");
     let error = client.transaction((cmd::set("a", 1), cmd::set("b", 1))).await.expect_err("two slots");
     assert!(matches!(error, ClientError::Request(RequestError::CrossSlot(_))), "{error}");

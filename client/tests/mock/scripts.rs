@@ -31,8 +31,10 @@ async fn a_script_is_called_by_its_digest_and_its_text_is_sent_only_where_it_is_
     .await;
     let client = node.client_builder().build().await.expect("a node");
     let script = Script::new(SCRIPT_SOURCE);
+
     assert_eq!(client.run_script::<i64>(&script, "k", 5).await.expect("EVAL"), 5);
     assert_eq!(node.command_count(), 3);
+
     assert_eq!(client.run_script::<i64>(&script, "k", 5).await.expect("EVALSHA"), 10);
     assert_eq!(node.command_count(), 4);
 }

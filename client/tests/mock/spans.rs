@@ -126,6 +126,7 @@ async fn spans_have_the_attributes_of_opentelemetry() {
     let node = start_mock_node().await;
     let client = node.client_builder().build().await.expect("a node");
     let (spans, _guard) = SpanCollector::install(Level::DEBUG);
+
     client.incr("k").await.expect_err("no number");
     let span = spans.take_single_span();
     let fields = [
@@ -152,6 +153,7 @@ async fn a_redirection_is_an_attempt_more_at_another_node() {
     let new = listen().await;
     let old_addr = old.local_addr().expect("it listens");
     let new_addr = new.local_addr().expect("it listens");
+
     let old = MockNode::serve(old, move |words| match () {
         () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(old_addr)),
         () => MockAction::reply(format!("-MOVED 12182 {new_addr}\r\n")),
@@ -160,9 +162,11 @@ async fn a_redirection_is_an_attempt_more_at_another_node() {
         () if is_command(words, "CLUSTER") => MockAction::reply(single_owner_slots_reply(new_addr)),
         () => MockAction::reply("$1\r\nv\r\n"),
     });
+
     let client = old.client_builder().build().await.expect("a topology");
     let (spans, _guard) = SpanCollector::install(Level::DEBUG);
     assert_eq!(client.get::<String>("foo").await.expect("GET"), "v");
+
     let span = spans.take_single_span();
     assert_eq!((span.field("attempts"), span.field("outcome")), ("2", "ok"));
     assert_eq!(span.field("node"), format!("{old_addr},{new_addr}"));
@@ -232,14 +236,17 @@ async fn loader_runs_in_the_span_of_its_request_and_a_hidden_failure_is_logged_o
             self.0.lock().push(context.lookup_current().map_or("none", |span| span.name()));
         }
     }
+
     let spans = Arc::default();
     let ttl = Duration::from_secs(100);
     let _guard = tracing::subscriber::set_default(
         Registry::default().with(LevelFilter::INFO).with(Warnings(Arc::clone(&spans))),
     );
+
     let cache = rondache_client::cache::Cache::in_memory();
     let value = Mutex::new(Some(1));
     let rows = cache.table("row", ttl).loader(move |_: u8| std::future::ready(value.lock().take().ok_or("down")));
+
     for _ in 0..6 {
         assert_eq!(
             tracing::Instrument::instrument(rows.get(&7), tracing::info_span!("request")).await.ok(),

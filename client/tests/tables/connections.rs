@@ -12,12 +12,14 @@ use super::*;
 async fn write_that_may_still_arrive_is_not_reported_as_done() {
     let (_node, admin, proxy) = start_node_with_proxy().await;
     run_command(&admin, "ACL SETUSER app +@transaction").await;
+
     for way in ["alone", "pipeline", "transaction", "deletion"] {
         let client = proxy.builder().build().await.unwrap();
         let mut fate = ProxyAction::Late(TEST_TIMEOUT);
         proxy.set_traffic_rule(move |bytes| {
             if bytes.contains("old") { std::mem::replace(&mut fate, ProxyAction::Pass) } else { ProxyAction::Pass }
         });
+
         let result = match way {
             "alone" => client.set("k", "old").await,
             "pipeline" => client.pipeline((cmd::set("k", "old"), cmd::set("l", "old"))).await.map(drop),
@@ -50,12 +52,14 @@ async fn client_stays_with_its_cluster_while_a_member_replies() {
     run_command(&own_admin, "SET cluster own").await;
     run_command(&other_admin, "SET cluster other").await;
     let client = proxy.builder().seed(own.address()).build().await.unwrap();
+
     *proxy.target.lock() = other.address();
     for _ in 0..20 {
         run_command(&own_admin, "CLIENT KILL USER app").await;
         let cluster = client.get::<String>("cluster").await;
         assert!(!cluster.is_ok_and(|cluster| cluster == "other"));
     }
+
     own.stop();
     wait_until("the seed's cluster is used", async || {
         client.get::<String>("cluster").await.is_ok_and(|name| name == "other")
@@ -72,8 +76,10 @@ async fn new_connections_use_rotated_credentials() {
         .builder()
         .credentials(move || std::future::ready(vault.lock().map(|word: &str| ("app".into(), word.into()))));
     assert!(builder.clone().build().await.unwrap_err().to_string().contains("the vault is sealed"));
+
     *password.lock() = Ok("secret");
     let client = builder.build().await.unwrap();
+
     run_command(&admin, "ACL SETUSER app resetpass >rotated").await;
     *password.lock() = Ok("rotated");
     run_command(&admin, "CLIENT KILL USER app").await;

@@ -26,6 +26,7 @@ async fn processes_do_not_fail_in_turn() {
     let node = TestNode::start();
     let mut calls = JoinSet::new();
     let origin = Arc::new((AtomicU64::new(0), Barrier::new(11)));
+
     for _ in 0..12 {
         let table = cache_with_own_client(node.client_builder()).await.table("row", TTL);
         let rows: Table<u64, u64> = table.loader_with(origin.clone(), |origin, _| async move {
@@ -37,6 +38,7 @@ async fn processes_do_not_fail_in_turn() {
         });
         calls.spawn(async move { rows.get(&7).await });
     }
+
     assert!(calls.join_all().await.iter().all(|result| matches!(result, Err(TableError::Load(_)))));
 }
 
@@ -46,6 +48,7 @@ async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
         let node = TestNode::start();
         let mut calls = JoinSet::new();
         let origin = Arc::new((node.client().await, watch::Sender::new(0)));
+
         for _ in 0..12 {
             let table = cache_with_own_client(node.client_builder()).await.table("row", TTL).tags(|_| ["all"]);
             let rows: Table<u64, u64> = table.loader_with(origin.clone(), move |origin, _| async move {
@@ -62,6 +65,7 @@ async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
             });
             calls.spawn(async move { rows.get(&7).await.unwrap() });
         }
+
         assert!(calls.join_all().await.contains(&1), "{changing}");
     }
 }
@@ -95,6 +99,7 @@ async fn pending_invalidations_are_retried_at_a_limited_rate() {
     let client = node.client().await;
     let rows = with_counting_loader(Cache::new(client.clone()).table("row", TTL));
     rows.get(&2999).await.unwrap();
+
     run_command(&admin, "CONFIG SET write-acks 1").await;
     let attempts = async || {
         let errors: String = admin.query(Cmd::new("INFO").arg("errorstats")).await.unwrap();
@@ -103,10 +108,12 @@ async fn pending_invalidations_are_retried_at_a_limited_rate() {
     for key in 0..3000 {
         rows.invalidate(&key).await.unwrap_err();
     }
+
     let began = Instant::now();
     let before = attempts().await;
     wait_until("retries go on", async || attempts().await > before + 1000.0).await;
     assert!(began.elapsed() > Duration::from_millis(900));
+
     run_command(&admin, "CONFIG SET write-acks 0").await;
     wait_until("the last key is deleted", async || rows.get(&2999).await.unwrap() > 1).await;
 }
@@ -116,6 +123,7 @@ async fn changes_of_channels_and_a_slow_reader_lose_no_message() {
     let node = TestNode::start();
     let client = node.client().await;
     let mut news = client.subscribe(["news", "room"]).await.unwrap();
+
     for number in 0..3000 {
         news.remove("room");
         if number % 2 == 0 {
@@ -124,6 +132,7 @@ async fn changes_of_channels_and_a_slow_reader_lose_no_message() {
         news.add("room");
         client.publish("news", number).await.unwrap();
     }
+
     for number in 0..3000 {
         let event = timeout(TEST_TIMEOUT, news.next_event()).await.unwrap();
         assert!(

@@ -93,6 +93,7 @@ async fn versions_of_a_service_share_a_key_and_its_invalidations() {
     // This table has another value type, but its author forgot to change the version.
     let text: Table<u64, String> =
         cache_with_own_client(node.client_builder()).await.table("user", TTL).loader(|_| async { Ok("Ada".into()) });
+
     for (loads, writer) in [(1, &old), (2, &new), (3, &old)] {
         for _ in 0..30 {
             assert_eq!((old.get(&7).await.unwrap(), new.get(&7).await.unwrap()), (loads, loads));
@@ -108,17 +109,20 @@ async fn origin_gets_one_load_a_second_for_a_key_that_cannot_be_stored() {
         let (node, admin, proxy) = start_node_with_proxy().await;
         let users = with_counting_loader(cache_with_own_client(proxy.builder()).await.table("user", TTL));
         let keys = Vec::from_iter(0..50);
+
         if fault.starts_with("ACL") {
             run_command(&admin, fault).await
         } else {
             node.stop()
         }
+
         let began = Instant::now();
         for _ in 0..50 {
             users.get_many(&keys).await.unwrap();
         }
         let loads = users.metrics().counts.loads;
         assert!(loads <= 50 * (1 + began.elapsed().as_secs()), "{fault}: {loads}");
+
         let _ = users.invalidate(&7).await;
         assert!(users.get(&7).await.unwrap() > loads, "{fault}");
     }
@@ -131,12 +135,14 @@ async fn silent_node_costs_one_deadline_and_is_used_again_when_it_replies() {
     let users =
         with_counting_loader(Cache::builder().read_timeout(Duration::from_secs(2)).build(client).table("user", TTL));
     assert_eq!(users.get(&7).await.unwrap(), 1);
+
     proxy.set_traffic_rule(|_| ProxyAction::Delay(Duration::from_secs(4)));
     let hurried = users.with_deadline(Duration::from_millis(200));
     let began = Instant::now();
     assert!(hurried.get(&7).await.is_err() && hurried.invalidate(&8).await.is_err());
     assert!(began.elapsed() < Duration::from_secs(2));
     wait_until("the breaker is open", async || hurried.get(&7).await.is_ok_and(|value| value > 1)).await;
+
     proxy.set_traffic_rule(|_| ProxyAction::Pass);
     wait_until("the node is used again", async || users.get(&7).await.unwrap() == 1).await;
 }
@@ -188,16 +194,19 @@ async fn processes_do_not_queue_for_a_value_that_is_not_stored() {
 async fn local_memory_follows_the_node() {
     let (_node, admin, proxy) = start_node_with_proxy().await;
     let users = with_counting_loader(cache_with_own_client(proxy.builder()).await.table("user", TTL).local(100));
+
     for (value, change) in (1..).zip(["DEL user:7", "FLUSHALL", "PEXPIRE user:7 50", "INVALIDATE user:"]) {
         wait_for_local_hit(&users, value).await;
         run_command(&admin, change).await;
     }
     wait_for_local_hit(&users, 5).await;
+
     proxy.set_traffic_rule(|bytes| if bytes.contains("invalidate") { ProxyAction::Cut } else { ProxyAction::Pass });
     run_command(&admin, "DEL user:7").await;
     wait_until("the lost report is noticed", async || users.get(&7).await.unwrap() == 6).await;
     proxy.set_traffic_rule(|_| ProxyAction::Pass);
     wait_for_local_hit(&users, 6).await;
+
     proxy.set_traffic_rule(|_| ProxyAction::Delay(2 * TEST_TIMEOUT));
     let hurried = users.with_deadline(Duration::ZERO);
     let silent_since = Instant::now();
@@ -214,10 +223,12 @@ async fn local_memory_follows_the_node() {
 async fn user_who_may_only_read_and_write_has_a_cache() {
     let (_node, admin, proxy) = start_node_with_proxy().await;
     run_command(&admin, "ACL SETUSER app resetkeys ~app:* -client|tracking").await;
+
     // Let `admin` take the key's lease. The table's GET must not wait for `admin` to load the value: a waiting GET
     // would stall the shared connection.
     run_command(&admin, "SHIELD SET app: WAIT 30s LEASE 60s").await;
     run_command(&admin, "GET app:user:7").await;
+
     for client in [proxy.builder().build().await.unwrap(), proxy.builder().build_lazy().unwrap()] {
         let users = with_counting_loader(
             Cache::builder().prefix("app:").read_timeout(TEST_TIMEOUT).build(client).table("user", TTL).local(10),

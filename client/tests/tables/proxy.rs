@@ -40,6 +40,7 @@ impl Proxy {
             target: Arc::new(target.into()),
             judge: Arc::new(Mutex::new(Box::new(|_| ProxyAction::Pass))),
         };
+
         let target = proxy.target.clone();
         let judge = proxy.judge.clone();
         let mut connections = JoinSet::new();

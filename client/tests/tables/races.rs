@@ -101,17 +101,20 @@ impl Process {
                 Ok(found)
             }
         });
+
         let inner = rows.clone();
         let pages = cache.table("page", TTL).version(version).loader(move |key| {
             let rows = inner.clone();
             async move { Ok(rows.get(&key).await?) }
         });
+
         let joins =
             joins_of(cache).version(version).batch_loader_with(world.clone(), |origin, keys: Vec<usize>| async move {
                 let found = Vec::from_iter(keys.iter().map(|key| (*key, origin.rows[*key].load(SeqCst))));
                 sleep(origin.random_delay(80)).await;
                 Ok(found)
             });
+
         Self { number, world, rows, pages, joins: joins.with_deadline(WAIT_MAX), cache: cache.clone(), has_local_rows }
     }
 
@@ -188,6 +191,7 @@ async fn run_troubled_processes(client: ClientBuilder, world: Arc<SharedTestStat
             sleep(world.random_delay(400)).await;
             if world.random_below(2) == 0 { Ok([(key, version)]) } else { Err("the query fails".into()) }
         });
+
         _ = joins.invalidate(&key).await;
         _ = timeout(world.random_delay(600), joins.get(&key)).await;
         client.close().await;
@@ -238,6 +242,7 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
             run_command(&admin, "SHIELD SET tag:").await;
             run_command(&admin, "SHIELD SET row:").await;
         }
+
         let world = Arc::new(SharedTestState {
             rng: Rng::with_seed(seed).into(),
             rows: Default::default(),
@@ -245,6 +250,7 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
             cuts: 0.into(),
             is_paused: false.into(),
         });
+
         let mut processes = Vec::new();
         for number in 0..PROCESSES {
             // These processes sit out each pause, so they must never return a stale value.

@@ -30,6 +30,7 @@ impl Authority {
         let params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>());
         let key = KeyPair::generate().expect("a key");
         let certificate = params.expect("names").signed_by(&key, &self.issuer).expect("a certificate");
+
         let write = |name: &str, pem: String| {
             let path = dir.join(name);
             fs::write(&path, pem).expect("a writable directory");

@@ -80,6 +80,7 @@ async fn commands_travel_over_tls_alone_and_together() {
     let client = secured.client().await;
     client.set("k", "v").await.expect("SET");
     assert_eq!(client.get::<String>("k").await.expect("GET"), "v");
+
     let calls: Vec<_> = (0..64)
         .map(|task| {
             let client = client.clone();
@@ -160,14 +161,17 @@ async fn a_port_without_tls_is_never_spoken_to_in_the_clear() {
     /// The type of a TLS record that contains a handshake message (RFC 8446, section 5.1).
     const TLS_HANDSHAKE_RECORD: u8 = 22;
     const ADVERTISED_HOST: &str = "127.0.0.2";
+
     let secured = TlsNode::start_with(&[ADVERTISED_HOST], |settings| {
         settings.tls.listen = vec![format!("{ADVERTISED_HOST}:0").parse().expect("an address")];
         settings.tls.redirect_listen = vec![ANY_PORT];
         settings.cluster.advertise = ADVERTISED_HOST.to_owned();
     });
+
     // At the address that the node announces for its redirect port, a listener without TLS is waiting.
     let announced = (ADVERTISED_HOST, secured.node.tls_ports().redirect[0].port());
     let plain = TcpListener::bind(announced).await.expect("a free port");
+
     let client = secured.client().await;
     let setting = client.set("k", "v");
     let hearing = async {
@@ -176,6 +180,7 @@ async fn a_port_without_tls_is_never_spoken_to_in_the_clear() {
     };
     let (set, first) =
         timeout(TEST_TIMEOUT, async { tokio::join!(setting, hearing) }).await.expect("a client that speaks");
+
     assert_eq!(first, TLS_HANDSHAKE_RECORD);
     set.expect("the main port answers for every key");
 }

@@ -352,6 +352,7 @@ impl<'a> Cluster<'a> {
         );
         let mut arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
         arguments.extend(["--shield-rules".to_owned(), format!("{:?}: LEASE {LEASE:?}", Workload::Shielded)]);
+
         let others = self.nodes.iter().map(NodeProcess::addr).filter(|addr| *addr != self.addr(machine));
         let seeds: Vec<_> = others.map(|addr| addr.to_string()).collect();
         if !seeds.is_empty() {

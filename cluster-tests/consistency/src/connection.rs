@@ -54,6 +54,7 @@ impl Connection {
             Command::Lock(token) => self.query(&[&["SET", key, &token.to_string(), "NX"], &ttl[..]].concat()),
             Command::Unlock(token) => self.query(&["EVAL", UNLOCK_SCRIPT, "1", key, &token.to_string()]),
         }?;
+
         let text = wire::text_of(&reply);
         let is_refusal =
             text.contains("nothing was executed") || text.starts_with("LOADING") || text.starts_with("BUSY");

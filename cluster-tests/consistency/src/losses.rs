@@ -51,6 +51,7 @@ pub(crate) fn find_in(record: &KeyHistory) -> Vec<(Loss, Duration)> {
         history.iter().filter(|request| request.command == command && outcome(request.outcome)).count()
     };
     let unknown = |command| count(command, |outcome| outcome == Outcome::Unknown);
+
     match record.workload {
         Workload::Register => {
             let reads = history.iter().filter_map(|read| Some((read_anomaly(history, read)?, read.sent)));
@@ -69,6 +70,7 @@ pub(crate) fn find_in(record: &KeyHistory) -> Vec<(Loss, Duration)> {
             let pops = history.iter().filter(|request| request.command == Command::Pop);
             let again = pops.filter(|pop| replied_number(pop).is_some_and(|job| !taken.insert(job)));
             let doubled = again.map(|pop| (Loss::DoubledJob, pop.sent)).collect();
+
             let is_missing = |push: &&Request| matches!(push.command, Command::Push(job) if !taken.contains(&job));
             let missing = history.iter().filter(|push| push.is_acknowledged()).filter(is_missing).count();
             [doubled, at_end(Loss::LostJob, missing.saturating_sub(unknown(Command::Pop)))].concat()

@@ -130,6 +130,7 @@ fn run_mode(site: &TestEnvironment, number: usize, seed: u64, evidence: &Path) -
     let mut rng = Rng::with_seed(seed);
     let folder = evidence.join(mode.title().replace(", ", "-").replace(' ', "-"));
     fs::create_dir_all(&folder)?;
+
     let mut cluster = Cluster::start(site, mode, number * MACHINES)?;
     let mut rounds = Vec::new();
     for fault in Fault::random_order(&mut rng) {
@@ -137,6 +138,7 @@ fn run_mode(site: &TestEnvironment, number: usize, seed: u64, evidence: &Path) -
         let round = RoundResult::evaluate(mode, event, records);
         eprintln!("{:44} {}", mode.title(), round.markdown_row());
         round.breaches.iter().for_each(|breach| eprintln!("  {breach}"));
+
         fs::write(folder.join(format!("{}.txt", fault.name())), round.history_dump())?;
         for (machine, log) in cluster.logs() {
             fs::write(folder.join(format!("machine-{machine}.log")), log)?;

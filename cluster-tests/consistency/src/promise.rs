@@ -82,11 +82,13 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
             _ => {}
         }
     }
+
     // Skip locks in the clock fault: the jump ahead legitimately expires their TTL early.
     let may_expire = record.workload == Workload::Lock && event.fault == Fault::Clock;
     if record.workload.is_cache() || promise == Promise::NoOutdatedValueRemains || may_expire {
         return None;
     }
+
     match history::check_linearizable(&history_without_allowed_anomalies(mode, event, record)) {
         CheckResult::Ok => None,
         CheckResult::Illegal => Some("not linearizable"),
@@ -124,6 +126,7 @@ fn history_without_allowed_anomalies(
     let last = history.pop();
     history.retain(|request| !is_late_write(event, request));
     history.retain(|request| request.command != Command::Get || !is_read_exempt(mode, event, &record.history, request));
+
     if Promise::of(mode, event.fault) == Promise::OnlyLatestWritesLost {
         let is_recent = |request: &&mut Request| {
             request.is_acknowledged()
@@ -131,6 +134,7 @@ fn history_without_allowed_anomalies(
                 && request.sent < event.onset.end
         };
         history.iter_mut().filter(is_recent).for_each(|request| request.outcome = Outcome::Unknown);
+
         // Add a DEL that may or may not have run. The frozen node's last writes may have been lost in the failover.
         // When the node continues, the cluster deletes the string keys that these writes had overwritten, so that their
         // old values do not stay.
@@ -140,6 +144,7 @@ fn history_without_allowed_anomalies(
             history.push(Request { machine, command: Command::Del, outcome: Outcome::Unknown, sent, ended: sent });
         }
     }
+
     history.extend(last);
     history
 }
@@ -153,6 +158,7 @@ fn is_read_exempt(mode: ConsistencyMode, event: &FaultTimeline, history: &[Reque
         Fault::Loss => is_during_fault,
         _ => false,
     };
+
     // Excuse a read that saw a write which was not acknowledged yet, because a failover may undo that write.
     let is_unconfirmed = |write: &Request| {
         write.could_be_source_of(read) && (!write.is_acknowledged() || write.ended > read.sent.max(event.onset.start))
@@ -163,5 +169,6 @@ fn is_read_exempt(mode: ConsistencyMode, event: &FaultTimeline, history: &[Reque
         _ => false,
     };
     let may_be_undone = may_precede_failover && history.iter().any(is_unconfirmed);
+
     mode.read_from != "owner" || is_cut_off || may_be_undone
 }

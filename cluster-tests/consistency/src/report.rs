@@ -59,12 +59,14 @@ impl RoundResult {
         self.losses.iter().for_each(|(loss, _)| *counts.entry(*loss).or_default() += 1);
         let stale = [Loss::StaleCopy, Loss::StaleAside, Loss::StaleShielded].map(|loss| counts.remove(&loss));
         let lost: Vec<_> = counts.iter().map(|(loss, count)| format!("{}: {count}", loss.name())).collect();
+
         let verdicts = |wanted| self.verdicts.iter().filter(|verdict| **verdict == wanted).count();
         let undecided = match verdicts(CheckResult::Unknown) {
             0 => String::new(),
             count => format!(", {count} timed out"),
         };
         let kept = if self.breaches.is_empty() { "kept" } else { "**BROKEN**" };
+
         let cells = [
             self.event.fault.name(),
             self.requests().count().to_string(),
@@ -111,12 +113,14 @@ pub(crate) fn plot(modes: &[Vec<RoundResult>]) -> String {
         modes.iter().flatten().flat_map(RoundResult::requests).map(|request| request.ended).max().unwrap_or_default();
     let x = |time: Duration| LEFT_MARGIN_PX + (time.div_duration_f64(end) * f64::from(PLOT_WIDTH_PX)) as u32;
     let height = 70 + PANEL_HEIGHT_PX * modes.len() as u32;
+
     let mut svg = format!(
         r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 900 {height}" font-family="system-ui, sans-serif" font-size="12" fill="#222">
 <rect width="100%" height="100%" fill="#fff"/>
 <text x="{LEFT_MARGIN_PX}" y="22" font-size="13"><tspan fill="#0072b2">━ slowest request</tspan><tspan dx="20" fill="#777">━ median</tspan><tspan dx="20" fill="#c00">▮ errors</tspan><tspan dx="20" fill="#b36b00">● anomalies (without those of the cache that has no rule)</tspan></text>
 "##
     );
+
     for (at, rounds) in modes.iter().enumerate() {
         svg += &format!(
             "<g transform=\"translate(0 {})\">\n{}</g>\n",
@@ -124,6 +128,7 @@ pub(crate) fn plot(modes: &[Vec<RoundResult>]) -> String {
             panel_svg(rounds, x)
         );
     }
+
     for seconds in (0..=end.as_secs()).step_by(20) {
         let x = x(Duration::from_secs(seconds));
         let y = height - 20;
@@ -137,10 +142,12 @@ fn panel_svg(rounds: &[RoundResult], x: impl Fn(Duration) -> u32) -> String {
     let y =
         |time: Duration| ((1.0 - time.as_secs_f64().log10()).clamp(0.0, 5.0) * f64::from(PLOT_HEIGHT_PX / 5)) as u32;
     let column = |time| x(time) / PIXELS_PER_POINT * PIXELS_PER_POINT;
+
     let mut svg = format!(
         r#"<text x="{LEFT_MARGIN_PX}" y="-20" font-size="14" font-weight="600">{}</text>"#,
         rounds[0].mode.title()
     );
+
     for RoundResult { event, .. } in rounds {
         let left = x(event.onset.start);
         let name = event.fault.name();
@@ -148,11 +155,13 @@ fn panel_svg(rounds: &[RoundResult], x: impl Fn(Duration) -> u32) -> String {
         svg += &format!(r##"<rect x="{left}" width="{width}" height="{PLOT_HEIGHT_PX}" fill="#e9e4f5"/>"##);
         svg += &format!("<text x=\"{left}\" y=\"-4\">{name}</text>\n");
     }
+
     for (label, ms) in [("1 ms", 1), ("30 ms", 30), ("1 s", 1000)] {
         let y = y(Duration::from_millis(ms));
         svg += &format!(r##"<path d="M{LEFT_MARGIN_PX} {y}h{PLOT_WIDTH_PX}" stroke="#ccc"/>"##);
         svg += &format!("<text x=\"{}\" y=\"{}\" text-anchor=\"end\">{label}</text>\n", LEFT_MARGIN_PX - 6, y + 4);
     }
+
     let requests = || rounds.iter().flat_map(RoundResult::requests);
     let mut latencies = BTreeMap::<u32, Vec<Duration>>::new();
     requests().for_each(|request| latencies.entry(column(request.sent)).or_default().push(latency(request)));
@@ -162,6 +171,7 @@ fn panel_svg(rounds: &[RoundResult], x: impl Fn(Duration) -> u32) -> String {
         let points: String = latencies.iter().map(point).collect();
         svg += &format!("<polyline points=\"{points}\" fill=\"none\" stroke=\"{colour}\"/>\n");
     }
+
     let losses = rounds.iter().flat_map(|round| &round.losses).filter(|(loss, _)| *loss != Loss::StaleAside);
     let dots: BTreeSet<_> = losses.map(|(_, time)| column(*time)).collect();
     let dots: String = dots.iter().map(|x| format!("M{x} {}h.1", PLOT_HEIGHT_PX + 16)).collect();

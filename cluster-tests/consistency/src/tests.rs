@@ -50,6 +50,7 @@ fn each_anomaly_is_counted_and_is_not_linearizable() {
         (Workload::Queue, &[(Push(1), ONE), (Pop, ONE), (Pop, ONE)], &[DoubledJob]),
         (Workload::Lock, &[(Lock(1), ONE), (Lock(2), ONE), (Unlock(2), ONE)], &[LockHeldTwice]),
     ];
+
     for (workload, steps, expected) in cases {
         let record = record(workload, steps);
         assert_eq!(losses::find_in(&record).iter().map(|(loss, _)| *loss).collect::<Vec<_>>(), expected);

@@ -117,6 +117,7 @@ struct Client<'a> {
 pub(crate) fn run(stage: &RoundContext, round: &str, workload: Workload, number: usize, mut rng: Rng) -> KeyHistory {
     let name = format!("{workload:?}:{round}:{number}");
     let key = &KeyUnderTest { stage, name, workload, number, version: 0.into(), deleted_version: 0.into() };
+
     let first_tick = Instant::now() + TICK.mul_f64(rng.f64());
     let mut clients: Vec<_> = (0..stage.addrs.len()).map(|machine| Client::new(key, machine, rng.fork())).collect();
     thread::scope(|scope| {
@@ -124,11 +125,13 @@ pub(crate) fn run(stage: &RoundContext, round: &str, workload: Workload, number:
             scope.spawn(move || client.run_until_round_ends(first_tick));
         }
     });
+
     let mut reader = (0..stage.addrs.len())
         .map(|machine| Client::new(key, machine, rng.fork()))
         .find_map(|mut client| client.connect().then_some(client))
         .expect("a node accepts connections");
     let last = reader.read_final_value();
+
     let stale_copies = match workload {
         Workload::Tracked => {
             let open = clients.iter_mut().filter_map(|client| client.connection.as_mut());
@@ -138,6 +141,7 @@ pub(crate) fn run(stage: &RoundContext, round: &str, workload: Workload, number:
         Workload::Aside | Workload::Shielded => usize::from(last.is_some_and(|row| row != key.version.load(SeqCst))),
         _ => 0,
     };
+
     let delay = clients.iter().map(|client| client.delay).max().unwrap_or_default();
     let mut history: Vec<_> = clients.into_iter().chain([reader]).flat_map(|client| client.history).collect();
     history.sort_by_key(|request| request.sent);
@@ -178,6 +182,7 @@ impl<'a> Client<'a> {
         let updates_end = if key.number.is_multiple_of(2) { Phase::Repair } else { Phase::Quiet };
         let is_update = self.rng.u8(..3) == 0 && key.stage.phase() < updates_end;
         let unique = || key.version.fetch_add(1, SeqCst) + 1;
+
         match key.workload {
             Workload::Register if is_update && self.rng.u8(..4) == 0 => _ = self.send(Command::Del),
             Workload::Register | Workload::Tracked if is_update => _ = self.send(Command::Set(unique())),

@@ -45,19 +45,23 @@ impl Network {
         }
         let mut network = Self { subnet, tag: format!("rd{subnet}"), addrs: Vec::new() };
         network.addrs = (0..machines).map(|at| network.host_addr(10 + at as u8)).collect();
+
         let bridge = network.bridge_name();
         let own = network.test_process_addr();
         run_ip(&format!("addr add {own}/24 dev {bridge}"))?;
         run_ip(&format!("link set {bridge} up"))?;
+
         for at in 0..machines {
             let name = network.namespace_name(at);
             let cable = network.bridge_veth_name(at);
             let plug = network.machine_veth_name(at);
+
             run_ip(&format!("netns add {name}"))?;
             run_ip(&format!("link add {cable} type veth peer name {plug}"))?;
             run_ip(&format!("link set {plug} netns {name}"))?;
             run_ip(&format!("link set {cable} master {bridge}"))?;
             run_ip(&format!("link set {cable} up"))?;
+
             run_ip(&format!("-n {name} addr add {}/24 dev {plug}", network.addr(at)))?;
             run_ip(&format!("-n {name} link set {plug} up"))?;
             run_ip(&format!("-n {name} link set lo up"))?;

@@ -27,6 +27,7 @@ const CANDIDATE_PORTS: u16 = 480;
 /// If no port is free.
 pub fn find_free() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
+
     // Simultaneous test processes start at different ports.
     let offset = (std::process::id() * 37 % u32::from(CANDIDATE_PORTS)) as u16;
     for _ in 0..CANDIDATE_PORTS {
@@ -38,5 +39,6 @@ pub fn find_free() -> u16 {
             return port;
         }
     }
+
     panic!("no free ports from {FIRST_CLIENT_PORT} on")
 }

@@ -55,6 +55,7 @@ pub fn run(command: &mut Command, input: &[u8]) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+
     let mut stdin = child.stdin.take().expect("its input is a pipe");
     let input = input.to_vec();
     // In a separate thread, because the child may stop reading until its output is read.

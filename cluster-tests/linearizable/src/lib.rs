@@ -114,6 +114,7 @@ pub fn check_with_deadlines(
     }
     // At equal times, sort calls before returns, so that such operations count as concurrent.
     events.sort_by_key(|(at, is_return, index, _)| (*at, *is_return, *index));
+
     let mut states: HashSet<SearchState> = HashSet::from([(0, None)]);
     let mut open: BTreeMap<usize, PendingOperation<'_>> = BTreeMap::new();
     for (_, is_return, index, operation) in events {
@@ -125,12 +126,14 @@ pub fn check_with_deadlines(
             open.insert(index, opened);
             continue;
         }
+
         let Some(PendingOperation { bit, .. }) = open.get(&index) else { continue };
         let bit = *bit;
         let is_optional = operation.returned.is_none();
         states =
             reachable_states(states, &open).into_iter().filter(|(done, _)| is_optional || done & bit != 0).collect();
         states = states.into_iter().map(|(done, value)| (done & !bit, value)).collect();
+
         open.remove(&index);
         open.values_mut().for_each(|other| other.behind &= !bit);
         if states.is_empty() {
@@ -164,6 +167,7 @@ impl<'h> PendingOperation<'h> {
                 behind |= other.bit;
             }
         }
+
         assert!(used != u64::MAX, "more than {PENDING_OPERATIONS_MAX} operations of one key are open");
         Self { operation, bit: 1 << used.trailing_ones(), behind }
     }
@@ -317,8 +321,10 @@ mod tests {
         };
         assert!(check(&pipeline(Some(6))).is_ok());
         assert!(check(&pipeline(Some(5))).is_err());
+
         let other = completed(1, 3, 4, Action::Write(8));
         assert!(check(&[pipeline(Some(8)).as_slice(), &[other]].concat()).is_ok());
+
         let asked_again = [completed(0, 0, 10, Action::Read(Some(5))), completed(0, 0, 10, Action::Write(5))];
         assert!(check(&asked_again).is_ok());
     }

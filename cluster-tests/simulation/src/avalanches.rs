@@ -100,6 +100,7 @@ fn forecast_has_the_time_and_the_peak_of_the_loads() {
         let mut site = Site::start(workload);
         let avalanche = site.avalanche();
         let (peak, peak_ms) = site.peak_during(90);
+
         let [loads, until_ms] = ["loads_per_s", "until_ms"].map(|name| avalanche[name].as_u64().unwrap_or(0));
         let is_right = loads * 2 < peak * 3 && peak * 2 < loads * 3 && peak_ms.abs_diff(until_ms) < 5_000;
         assert!(is_right, "{workload:?}: {peak} at {peak_ms} after {avalanche}");

@@ -89,6 +89,7 @@ impl Churn {
         let moved = RatioStats::default();
         let transfers = RatioStats::default();
         let worst = WorstMetrics { owners, held, moved, transfers, zone_sharing: 0, runs: 0, sharers: 0.0 };
+
         let rng = fastrand::Rng::with_seed(seed);
         let mut churn = Self { rng, nodes: Vec::new(), placement: Holders::default(), replicas, kind, born: 0, worst };
         for _ in 0..size {
@@ -148,6 +149,7 @@ impl Churn {
             let (owned, held) = self.count_owned_and_held(gone);
             (owned as f64, held as f64)
         };
+
         let next = place(&self.nodes, &self.placement, self.replicas);
         let moved = MoveCounts::between(&self.placement, &next);
         self.placement = next;
@@ -165,12 +167,14 @@ impl Churn {
         let mut worst = self.worst;
         worst.moved.add(moved.owners, least_moved);
         worst.transfers.add(moved.transfers, least_transfers);
+
         let weights: f64 = self.nodes.iter().map(|node| f64::from(node.weight)).sum();
         let fair_held = fair_held_slot_counts(&self.nodes, self.replicas);
         let mut owned = vec![0.0; self.nodes.len()];
         let mut held = vec![0.0; self.nodes.len()];
         let mut sharing = 0;
         let mut pairs = BTreeSet::new();
+
         for slot in 0..SLOTS {
             let holders: Vec<usize> = self.placement.holders(slot).filter_map(|node| self.index(node)).collect();
             owned[holders[0]] += 1.0;
@@ -180,6 +184,7 @@ impl Churn {
             let meets = |at: usize| holders[..at].iter().any(|node| zone(*node) == zone(holders[at]));
             sharing += usize::from(self.kind == NodeMix::Zoned && (0..holders.len()).any(meets));
         }
+
         worst.zone_sharing = worst.zone_sharing.max(sharing);
         worst.sharers = worst.sharers.max(pairs.len() as f64 / self.nodes.len() as f64);
         worst.runs = worst.runs.max(slot_range_count(&self.placement));
@@ -218,6 +223,7 @@ fn fair_held_slot_counts(nodes: &[Candidate], replicas: usize) -> Vec<f64> {
         let free = nodes.iter().zip(&is_full).filter(|(_, is_full)| !**is_full);
         let weights: f64 = free.map(|(node, _)| f64::from(node.weight)).sum();
         let fair = |node: &Candidate| (slots * (rounds as f64 - full)) * f64::from(node.weight) / weights;
+
         let over = (0..nodes.len()).find(|node| !is_full[*node] && fair(&nodes[*node]) > slots);
         match over {
             Some(node) => is_full[node] = true,
@@ -240,6 +246,7 @@ fn shares_stay_even_and_little_moves() {
     println!(
         "nodes kind     steps owners      owners+copies owners moved data moved  slots within a zone, runs, sharers"
     );
+
     for (size, quick_steps) in [(3, 8), (4, 8), (10, 6), (50, 4), (200, 3), (1000, 1)] {
         for kind in [NodeMix::Equal, NodeMix::Weighted, NodeMix::Zoned] {
             let steps = u64_from_env_var("RONDACHE_CHURN_STEPS").unwrap_or(quick_steps);
@@ -247,9 +254,11 @@ fn shares_stay_even_and_little_moves() {
             (0..steps).for_each(|_| churn.step(size));
             let worst = churn.worst;
             println!("{size:5} {:8} {steps:5} {worst}", format!("{kind:?}"));
+
             for (lightest, heaviest) in [worst.owners, worst.held] {
                 assert!(lightest >= 0.9 && heaviest <= 1.1, "{size} {kind:?} nodes, seed {seed}: {worst}");
             }
+
             // Allow more copying in larger clusters: each owner replicates to only a few nodes, so replicas move with
             // the owner.
             let transfers_max = match size {

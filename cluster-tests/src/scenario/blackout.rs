@@ -51,6 +51,7 @@ pub fn run() -> Report {
     let mut nodes = vec![first, NodeProcess::start(&join), NodeProcess::start(&join)];
     wait_until_slot_tables_agree(&mut nodes);
     let id = nodes[0].cluster_id();
+
     let mut report = Report::default();
     for order in START_ORDERS {
         for is_one_by_one in [true, false] {
@@ -61,6 +62,7 @@ pub fn run() -> Report {
                     nodes[node].wait_ready();
                 }
             }
+
             let began = Instant::now();
             wait_until_slot_tables_agree(&mut nodes);
             let is_same = id.is_some() && nodes.iter().all(|node| node.cluster_id() == id);

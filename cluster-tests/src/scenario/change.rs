@@ -74,6 +74,7 @@ impl fmt::Display for Report {
             writeln!(f, "process ended after      {left_after:?}")?;
         }
         writeln!(f, "requests a second        {}", self.rate)?;
+
         for (name, window) in [("before", &self.before), ("during", &self.during), ("after", &self.after)] {
             let p50 = window.percentile(50.0);
             let p99 = window.percentile(99.0);
@@ -87,6 +88,7 @@ impl fmt::Display for Report {
                 writeln!(f, "          {error}")?;
             }
         }
+
         let ratio = self.during.percentile(99.0).as_secs_f64() / self.before.percentile(99.0).as_secs_f64();
         writeln!(f, "p99 during / before      {ratio:.2}")?;
         write!(f, "keys lost                {}", self.keys_lost)
@@ -103,15 +105,18 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let count = plan.nodes - usize::from(plan.change == Change::Join);
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(count, &arguments));
     let addrs = cluster.addrs(&[0, 1, 2]);
+
     let Schedule { keys, value_len, .. } = plan.schedule;
     load::fill(addrs[0], "key", keys, value_len).await?;
     load::fill(addrs[0], "still", keys / 10, value_len).await?;
+
     let clients = OpenLoop::start(&addrs, &plan.schedule).await?;
     // Do not measure the first connections and the first use of buffers.
     clients.wait_for_replies(plan.before / 4).await;
     let _ = clients.take_window();
     clients.wait_for_replies(plan.before).await;
     let before = clients.take_window();
+
     let began = Instant::now();
     let sent = clients.sent();
     let left_after = tokio::task::block_in_place(|| match plan.change {
@@ -133,9 +138,11 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
             None
         }
     });
+
     let took = began.elapsed();
     let during = clients.take_window();
     let rate = ((clients.sent() - sent) as f64 / took.as_secs_f64()) as u64;
+
     clients.wait_for_replies(plan.before / 2).await;
     let after = clients.finish().await;
     let keys_lost = load::count_missing_or_changed(addrs[1], "still", keys / 10, value_len).await?;

@@ -68,22 +68,27 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let acks = plan.write_acks.to_string();
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &["--write-acks", &acks]));
     let survivors = cluster.addrs(&[0, 1]);
+
     load::fill(survivors[0], "old", plan.keys, 64).await?;
     // Wait over a second, so that these keys must survive. Only writes of the last second may be lost.
     let_time_pass(Duration::from_millis(1100)).await;
+
     let clients = Load::start(&survivors, plan.clients);
     clients.wait_for_replies(plan.answers).await;
+
     match plan.end {
         FailureKind::Killed => cluster.nodes[2].kill(),
         FailureKind::Frozen => cluster.nodes[2].freeze(),
     }
     tokio::task::block_in_place(|| cluster.nodes[..2].iter_mut().for_each(|node| node.wait_settled(2)));
     clients.wait_for_replies(plan.answers).await;
+
     if plan.end == FailureKind::Frozen {
         cluster.nodes[2].thaw();
         tokio::task::block_in_place(|| wait_until_slot_tables_agree(&mut cluster.nodes));
         clients.wait_for_replies(plan.answers).await;
     }
+
     let seen = clients.finish().await;
     let keys_lost = load::count_missing_or_changed(survivors[1], "old", plan.keys, 64).await?;
     let differences = load::mismatches_with_acknowledged(survivors[0], &seen).await?;

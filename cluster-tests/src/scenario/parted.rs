@@ -54,8 +54,10 @@ pub async fn run(parted_for: Duration, clients: usize) -> Result<Report, WireErr
     let addrs: Vec<_> = nodes.iter().map(NodeProcess::addr).collect();
     load::fill(addrs[0], "old", KEYS, 64).await?;
     let key = find_key_owned_by(&nodes[1]).await?;
+
     let clients = Load::start(&addrs, clients);
     clients.wait_for_replies(REPLIES_PER_PHASE).await;
+
     network.cut_link(0, 1)?;
     let parted = Instant::now();
     let mut conn = Conn::open(addrs[0]).await?;
@@ -66,9 +68,11 @@ pub async fn run(parted_for: Duration, clients: usize) -> Result<Report, WireErr
         waited.push(began.elapsed());
         let_time_pass(Duration::from_secs(1)).await;
     }
+
     network.restore_link(0, 1)?;
     tokio::task::block_in_place(|| wait_until_slot_tables_agree(&mut nodes));
     clients.wait_for_replies(REPLIES_PER_PHASE).await;
+
     let seen = clients.finish().await;
     let keys_lost = load::count_missing_or_changed(addrs[1], "old", KEYS, 64).await?;
     let differences = load::mismatches_with_acknowledged(addrs[2], &seen).await?;

@@ -55,6 +55,7 @@ type ClientHistory = (Vec<(usize, Operation)>, Option<String>);
 pub async fn run(seed: u64) -> Result<Report, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(3, &[]));
     let addrs = cluster.addrs(&[0, 1, 2]);
+
     let began = Instant::now();
     let is_over = Arc::new(AtomicBool::new(false));
     let mut clients: Vec<JoinHandle<ClientHistory>> = Vec::new();
@@ -66,8 +67,10 @@ pub async fn run(seed: u64) -> Result<Report, WireError> {
         let client = Client { number, rng: fastrand::Rng::with_seed(seed + number as u64), conns, began };
         clients.push(tokio::spawn(client.run_until_stopped(is_over.clone())));
     }
+
     tokio::task::block_in_place(|| cluster.join_and_leave());
     is_over.store(true, Ordering::Relaxed);
+
     let mut histories = vec![Vec::new(); KEYS];
     let mut errors = Vec::new();
     for client in clients {
@@ -75,6 +78,7 @@ pub async fn run(seed: u64) -> Result<Report, WireError> {
         seen.into_iter().for_each(|(key, operation)| histories[key].push(operation));
         errors.extend(error);
     }
+
     let operations = histories.iter().map(Vec::len).sum();
     let judged = histories.iter().enumerate().map(|(key, history)| (key, check(history)));
     let violations = judged.filter_map(|(key, checked)| Some((key, checked.err()?))).collect();
@@ -112,6 +116,7 @@ impl Client {
         let conn = &mut self.conns[node];
         let key = key.as_bytes();
         let wrong = |reply: &Value| WireError::Refused(format!("{reply:?}"));
+
         match self.rng.u8(..8) {
             0 => {
                 let value = self.rng.i64(..1 << 40);

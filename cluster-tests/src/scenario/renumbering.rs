@@ -44,11 +44,14 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
     let further = ["--forget-after", FORGET_AFTER];
     let mut nodes = tokio::task::block_in_place(|| start(&network, 3, &further));
     let addrs: Vec<SocketAddr> = nodes.iter().map(NodeProcess::addr).collect();
+
     load::fill(addrs[0], "old", KEYS, 64).await?;
     // Wait over a second, so that these keys must survive. Only writes of the last second may be lost.
     let_time_pass(Duration::from_millis(1100)).await;
+
     let clients = Load::start(&addrs[..READDRESSED_MACHINE], clients);
     clients.wait_for_replies(REPLIES_PER_PHASE).await;
+
     nodes[READDRESSED_MACHINE].kill();
     network.change_address(READDRESSED_MACHINE)?;
     let moved = SocketAddr::new(network.addr(READDRESSED_MACHINE), PORT);
@@ -59,6 +62,7 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
         nodes[READDRESSED_MACHINE] =
             start_node_on_machine(&network, READDRESSED_MACHINE, Some(&addrs[0].to_string()), &further);
         wait_until_slot_tables_agree(&mut nodes);
+
         let old = addrs[READDRESSED_MACHINE].ip().to_string();
         for node in &mut nodes {
             node.wait_until(
@@ -67,6 +71,7 @@ pub async fn run(clients: usize) -> Result<Report, WireError> {
             );
         }
     });
+
     clients.wait_for_replies(REPLIES_PER_PHASE).await;
     let seen = clients.finish().await;
     let slots_owned = slots_owned(&nodes[0], moved)?;

@@ -65,11 +65,13 @@ impl fmt::Display for Report {
 pub async fn run(plan: &Plan) -> Result<Report, WireError> {
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(NODES, &[]));
     load::fill(cluster.nodes[0].addr(), "old", plan.keys, VALUE_LEN).await?;
+
     let mut report = Report::default();
     for restarted in 0..NODES {
         let staying: Vec<usize> = (0..NODES).filter(|node| *node != restarted).collect();
         let clients = Load::start_with_key_prefix(&format!("{restarted}-"), &cluster.addrs(&staying), plan.clients);
         clients.wait_for_replies(plan.answers).await;
+
         let began = Instant::now();
         tokio::task::block_in_place(|| {
             cluster.nodes[restarted].terminate();
@@ -79,9 +81,11 @@ pub async fn run(plan: &Plan) -> Result<Report, WireError> {
             cluster.wait_settled(NODES);
         });
         report.back_after.push(began.elapsed());
+
         clients.wait_for_replies(plan.answers).await;
         report.seen.add(clients.finish().await);
     }
+
     // Read through the node that was restarted last. This also checks that it has learnt the slots' owners.
     let addr = cluster.nodes[NODES - 1].addr();
     report.keys_lost = load::count_missing_or_changed(addr, "old", plan.keys, VALUE_LEN).await?;

@@ -40,6 +40,7 @@ impl SuspicionCounters {
             let number = |value: &serde_json::Value| {
                 value.as_u64().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no such figure in /cluster"))
             };
+
             all.view_changes += number(&status["view_version"])?;
             let takeovers = &status["takeovers"];
             all.takeovers += number(&takeovers["firm"])? + number(&takeovers["provisional"])?;
@@ -91,6 +92,7 @@ pub async fn run(lasting: Duration) -> Result<Report, WireError> {
     let cluster = tokio::task::block_in_place(|| ClusterProcess::start(NODES, &[]));
     let processors = available_parallelism().map_or(1, NonZero::get);
     let before = SuspicionCounters::read_from(&cluster.nodes)?;
+
     let began = Instant::now();
     let used = ProcessorTime::now()?;
     let clients = Flood::start(&cluster.addrs(&[0, 1, 2]), CLIENTS_PER_PROCESSOR * processors);
@@ -98,6 +100,7 @@ pub async fn run(lasting: Duration) -> Result<Report, WireError> {
     let busy_percent = ProcessorTime::now()?.busy_percent_since(&used);
     let clients = clients.finish().await;
     let lasted = began.elapsed();
+
     // A false suspicion takes seconds to have an effect. Wait, so that suspicions which began under the load are
     // counted.
     let_time_pass(Duration::from_secs(3)).await;

@@ -27,6 +27,7 @@ pub fn run() -> Result<Report, WireError> {
     let network = Network::new(2)?;
     let mut first = start_node_on_machine(&network, 0, None, &[]);
     first.wait_ready();
+
     network.set_hosts_entry(1, SEED_HOST_NAME, &[network.unused_addr()])?;
     let mut second = start_node_on_machine(&network, 1, Some(&format!("{SEED_HOST_NAME}:{PORT}")), &[]);
     let mut told = String::new();
@@ -35,6 +36,7 @@ pub fn run() -> Result<Report, WireError> {
         told = log.lines().find(|line| line.contains("not in a cluster yet")).unwrap_or_default().to_owned();
         !told.is_empty()
     });
+
     network.set_hosts_entry(1, SEED_HOST_NAME, &[network.addr(0)])?;
     let changed = Instant::now();
     first.wait_settled(2);

@@ -48,16 +48,19 @@ pub async fn run() -> Result<Report, WireError> {
     let arguments = ["--enable-debug-command", "local", "--write-acks", "1"];
     let mut cluster = tokio::task::block_in_place(|| ClusterProcess::start(NODES, &arguments));
     load::fill(cluster.nodes[1].addr(), "k", KEYS, VALUE_LEN).await?;
+
     let mut stalled = Conn::open(cluster.nodes[0].addr()).await?;
     let began = Instant::now();
     let transaction: [&[&[u8]]; 3] = [&[b"MULTI"], &[b"DEBUG", b"SLEEP", STALL_DURATION_S.as_bytes()], &[b"EXEC"]];
     stalled.send(|out| transaction.iter().for_each(|words| push_request(out, words))).await?;
+
     let mut report = Report::default();
     for node in 1..NODES {
         report.keys_lost += count_lost_once_readable(cluster.nodes[node].addr()).await?;
     }
     report.reachable_after = began.elapsed();
     report.livez = tokio::task::block_in_place(|| cluster.nodes[0].admin_get("/livez"))?;
+
     tokio::task::block_in_place(|| cluster.wait_settled(NODES));
     report.back_after = began.elapsed();
     Ok(report)

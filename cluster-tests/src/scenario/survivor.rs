@@ -43,9 +43,11 @@ pub async fn run() -> Result<Report, WireError> {
     }
     let own = keys[0].as_str();
     let of_others = &keys[1..];
+
     let mut conn = Conn::open(cluster.nodes[0].addr()).await?;
     conn.call(&[b"SET", own.as_bytes(), b"before"]).await?;
     cluster.nodes[1..].iter_mut().for_each(|node| node.kill());
+
     let mut report = Report::default();
     let mut dead = Vec::new();
     for key in of_others {
@@ -55,16 +57,19 @@ pub async fn run() -> Result<Report, WireError> {
         }
         report.waiting_reads.push(reply);
     }
+
     tokio::task::block_in_place(|| {
         cluster.nodes[0].wait_until("sees no majority", |node| {
             node.admin_get("/cluster").is_ok_and(|(_, status)| status.contains("\"has_majority\":false"))
         });
     });
+
     let Some(first) = dead.first() else { return Ok(report) };
     report.own_read = query_text(&mut conn, &format!("GET {own}")).await?;
     let of_one = dead.iter().flat_map(|key| [format!("GET {key}"), format!("SET {key} v"), format!("BLPOP {key} 0")]);
     let mut commands: Vec<String> = of_one.collect();
     commands.push(format!("SET {own} v"));
+
     let mut at_redirect_port = Conn::open(cluster.nodes[0].redirect_addr()).await?;
     for command in &commands {
         record_refusal(&mut at_redirect_port, command, &mut report).await?;
@@ -73,12 +78,14 @@ pub async fn run() -> Result<Report, WireError> {
         record_transaction_refusal(&mut at_redirect_port, key, &mut report).await?;
         record_transaction_refusal(&mut conn, key, &mut report).await?;
     }
+
     commands.push(format!("MGET {own} {}", dead.join(" ")));
     commands.push(format!("MSET {own} v {} v", dead.join(" v ")));
     commands.push(format!("DEL {first} {own}"));
     for command in &commands {
         record_refusal(&mut conn, command, &mut report).await?;
     }
+
     tokio::task::block_in_place(|| {
         cluster.restart(1);
         // Forget the node that stays dead. Otherwise the slots that only the two killed nodes held would keep waiting
@@ -87,6 +94,7 @@ pub async fn run() -> Result<Report, WireError> {
         cluster.nodes[0].wait_until("forgets the other", |node| node.connect_raw().query_text(&forget) == "1");
         cluster.wait_settled(2);
     });
+
     for node in &cluster.nodes[..2] {
         let mut conn = Conn::open(node.addr()).await?;
         for key in (0..KEYS).map(key) {

@@ -132,6 +132,7 @@ async fn run_change_with_blocked_clients(cluster: &mut ClusterProcess, change: C
     }
     wait_until_all_blocked(cluster, &mut waiters).await?;
     let owners_before = owner_of_each_key(cluster).await?;
+
     let living: Vec<usize> =
         ENTRY_NODES.into_iter().filter(|at| change != Change::Kill || *at != FAILING_NODE).collect();
     let addrs = cluster.addrs(&living);
@@ -139,6 +140,7 @@ async fn run_change_with_blocked_clients(cluster: &mut ClusterProcess, change: C
     for addr in addrs {
         conns.push(Conn::open(addr).await?);
     }
+
     let last = living.len() - 1;
     let meanwhile = if change.is_orderly() { last } else { 0 };
     let pushing = tokio::spawn(async move {
@@ -147,16 +149,19 @@ async fn run_change_with_blocked_clients(cluster: &mut ClusterProcess, change: C
     });
     tokio::task::block_in_place(|| change.apply_to(cluster));
     let mut conns = pushing.await.map_err(std::io::Error::other)??;
+
     let owners_after = owner_of_each_key(cluster).await?;
     // Count the frozen node's keys as moved even if it has got their slots back by now.
     let was_taken_over = |before| change == Change::Freeze && before == Some(FAILING_NODE);
     let pairs = owners_before.into_iter().zip(owners_after);
     let moved = pairs.filter(|&(before, after)| before != after || was_taken_over(before)).count();
+
     push_to_all_keys(&mut conns, meanwhile..living.len()).await?;
     let waited = living.len() * KEYS;
     let mut report =
         Report { change, moved, waited, served: 0, twice: Vec::new(), errors: Vec::new(), left: Vec::new() };
     collect_waiter_results(waiters, &living, &mut report).await;
+
     for key in keys() {
         if conns[0].call(&[b"LLEN", key.as_bytes()]).await? != Value::Integer(0) {
             report.left.push(key);
@@ -189,6 +194,7 @@ async fn wait_until_all_blocked(cluster: &mut ClusterProcess, waiters: &mut Join
     for node in cluster.nodes.iter_mut().filter_map(|node| node.is_running().then_some(node)) {
         conns.push(Conn::open(node.addr()).await?);
     }
+
     let began = Instant::now();
     let mut looks = interval(Duration::from_millis(10));
     loop {
@@ -199,6 +205,7 @@ async fn wait_until_all_blocked(cluster: &mut ClusterProcess, waiters: &mut Join
             let blocked = info.lines().find_map(|line| line.strip_prefix("blocked_clients:")?.trim().parse().ok());
             waiting += blocked.unwrap_or(0);
         }
+
         if waiting == ENTRY_NODES.len() * KEYS {
             return Ok(());
         }
@@ -219,6 +226,7 @@ async fn owner_of_each_key(cluster: &mut ClusterProcess) -> Result<Vec<Option<us
         if !node.is_running() {
             continue;
         }
+
         let mut conn = Conn::open(node.redirect_addr()).await?;
         for (key, owner) in keys().zip(&mut owners) {
             match conn.call(&[b"EXISTS", key.as_bytes()]).await {
@@ -252,6 +260,7 @@ async fn collect_waiter_results(mut waiters: JoinSet<Waiter>, living: &[usize], 
         if !living.contains(&entry) {
             continue;
         }
+
         missing -= 1;
         match got {
             Ok(element) => {

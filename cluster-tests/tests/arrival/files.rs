@@ -27,12 +27,14 @@ fn snapshots_go_from_redis_and_valkey_to_a_node_and_back() {
         let old = ServerProcess::start(&peer, None, &[]);
         fill_with_every_type(&mut old.connect_raw());
         old.connect_raw().assert_reply("SAVE", "+OK|");
+
         let (link, folder) = symlink_as_redis_server();
         let program = folder.path().join(format!("{format}-server"));
         fs::rename(link, &program).unwrap();
         let new = ServerProcess::start(&program, Some(&old.read_dump_file()), &[]);
         assert_eq!(new.connect_raw().query_text("FCALL answer 0"), "42");
         assert_same_data(new.addr, old.addr);
+
         new.connect_raw().assert_reply("SAVE", "+OK|");
         let back = ServerProcess::start(&peer, Some(&new.read_dump_file()), &[]);
         assert_eq!(back.connect_raw().query_text("FCALL answer 0"), "42");
@@ -45,6 +47,7 @@ fn sample_files_are_loaded_as_redis_or_valkey_loads_them() {
     let Some(folder) = std::env::var_os("TEST_RDB_FILES") else {
         return print_skip_reason("TEST_RDB_FILES names no folder with RDB files");
     };
+
     let (program, _link) = symlink_as_redis_server();
     let peers = reference_servers();
     for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
@@ -72,6 +75,7 @@ fn node_does_not_start_with_a_bad_file_and_leaves_it_alone() {
     let good = snapshot_with_keys(&program, 200_000);
     let mut changed = good.clone();
     changed[good.len() - 10] ^= 1;
+
     let cases: [(&[u8], &[&str], &str); 6] = [
         (&good[..good.len() / 2], &[], "the key 'key:"),
         (&changed, &[], "checksum"),
@@ -80,6 +84,7 @@ fn node_does_not_start_with_a_bad_file_and_leaves_it_alone() {
         (b"REDIS0009\x07\x03doc\x81\x45\xe2\x52\x38\xdf\x91\x2c\x00\x00\xff", &[], "'doc' has the type 'ReJSON-RL'"),
         (&good, &["--maxmemory", "1mb"], "maxmemory"),
     ];
+
     for (dump, flags, reason) in cases {
         let mut node = ServerProcess::spawn(&program, Some(dump), flags);
         assert!(!node.wait_until_serving() && !node.child.wait().unwrap().success());
@@ -87,6 +92,7 @@ fn node_does_not_start_with_a_bad_file_and_leaves_it_alone() {
         assert!(log.contains("dump.rdb: ") && log.contains(reason) && !log.contains("Ready"), "{log}");
         assert!(node.read_dump_file() == dump);
     }
+
     let evicting =
         ServerProcess::start(&program, Some(&good), &["--maxmemory", "1mb", "--maxmemory-policy", "allkeys-lru"]);
     assert!(evicting.log().contains("were left out"), "{}", evicting.log());
@@ -116,12 +122,14 @@ fn rediscli_auth_goes_to_a_node_only_if_it_needs_a_login_and_is_the_only_server(
         command.args(line.split(' ')).arg(format!("--node={}", node.addr()));
         programs::run(command.env("REDISCLI_AUTH", "word"), b"")
     };
+
     let file = folder.path().join("keys.rdb").display().to_string();
     for line in [format!("export --replace {file}"), format!("import {file}"), "weight".to_owned()] {
         for output in [run(&open, &line), run(&locked, &line)] {
             assert!(output.status.success(), "{line}: {output:?}");
         }
     }
+
     let output = run(&locked, &format!("import redis://{}", locked.addr()));
     assert!(String::from_utf8_lossy(&output.stderr).contains("NOAUTH"), "{output:?}");
 }
@@ -134,10 +142,12 @@ fn import_of_a_later_version_refuses_only_unknown_types() {
         fs::write(&file, [start, b"\xff", &[0; 8]].concat()).unwrap();
         run_cli(&format!("import {} --node {}", file.path().display(), node.addr()))
     };
+
     for start in [b"REDIS0015\0\x01a\x01v", b"VALKEY081\0\x01b\x01v"] {
         let (is_ok, output) = import(start);
         assert!(is_ok && output.contains("Verified: 1 key,"), "{output}");
     }
+
     let (is_ok, output) = import(b"REDIS0015\0\x01c\x01v\x63\x01d\x01v");
     assert!(!is_ok && output.contains("does not exist here (99)"), "{output}");
     node.connect_raw().assert_reply("GET a|GET b|DBSIZE", "$1|v|$1|v|:2|");
@@ -162,6 +172,7 @@ fn full_disk_keeps_the_last_snapshot_and_the_node() {
     let mut wire = node.connect_raw();
     wire.assert_reply("SET k v|SAVE", "+OK|+OK|");
     let good = node.read_dump_file();
+
     let temporary = node.dir.path().join(format!("dump.rdb.{}.tmp", node.addr.port()));
     for (command, error) in [("SAVE", "No space left"), ("SHUTDOWN SAVE", "Errors trying to SHUTDOWN")] {
         std::os::unix::fs::symlink("/dev/full", &temporary).unwrap();
@@ -171,6 +182,7 @@ fn full_disk_keeps_the_last_snapshot_and_the_node() {
     assert!(
         node.read_dump_file() == good && wire.query_text("INFO persistence").contains("rdb_last_bgsave_status:err")
     );
+
     wire.assert_reply("BGSAVE", "+Background saving started|");
     wait_until("it has saved", || wire.query_text("INFO persistence").contains("rdb_changes_since_last_save:0"));
     assert!(node.read_dump_file() != good);
@@ -183,6 +195,7 @@ fn snapshot_under_writes_shows_one_moment() {
     let mut wire = node.connect_raw();
     fill(&mut wire, 0..200_000);
     wire.assert_reply("SET token0 v", "+OK|");
+
     let mut moves = 0;
     wait_until("a snapshot overlaps with writes", || {
         let moves_before = moves;
@@ -193,6 +206,7 @@ fn snapshot_under_writes_shows_one_moment() {
         }
         moves > moves_before + 1
     });
+
     let restored = ServerProcess::start(&program, Some(&node.read_dump_file()), &[]);
     restored.connect_raw().assert_reply("DBSIZE", ":200001|");
 }
@@ -259,11 +273,13 @@ fn start_proxy_with_gates(node: SocketAddr) -> (SocketAddr, mpsc::Receiver<mpsc:
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (gates, received) = mpsc::channel();
     let addr = listener.local_addr().unwrap();
+
     let relay = move |mut client: TcpStream| -> io::Result<()> {
         let mut server = TcpStream::connect(node)?;
         let mut from = server.try_clone()?;
         let mut to = client.try_clone()?;
         thread::spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+
         let mut bytes = vec![0; 1 << 16];
         while let len @ 1.. = client.read(&mut bytes)? {
             if String::from_utf8_lossy(&bytes[..len]).contains("PEXPIRETIME") {
@@ -275,6 +291,7 @@ fn start_proxy_with_gates(node: SocketAddr) -> (SocketAddr, mpsc::Receiver<mpsc:
         }
         server.shutdown(Shutdown::Both)
     };
+
     thread::spawn(move || {
         for (client, relay) in listener.incoming().flatten().zip(std::iter::repeat_n(relay, 1000)) {
             thread::spawn(move || relay(client));
@@ -296,9 +313,11 @@ fn assert_disturbed_export_fails(
     let (proxy, gates) = start_proxy_with_gates(node);
     let line = format!("export {} --node {proxy}{flags}", file.display());
     let export = thread::spawn(move || run_cli(&line));
+
     let gate = (0..=nth).map(|_| gates.recv_timeout(TEST_TIMEOUT).unwrap()).nth(nth);
     disturb();
     drop((gates, gate));
+
     let (is_done, text) = export.join().unwrap();
     assert!(!is_done && text.contains(reason), "{text}");
     assert_eq!(fs::read(file).unwrap(), b"earlier");
@@ -312,17 +331,21 @@ fn disturbed_export_fails_and_keeps_the_earlier_file() {
     let addr = cluster.nodes[0].addr();
     let file = &*folder.path().join("backup.rdb");
     let mut wire = cluster.nodes[0].connect_raw();
+
     fill(&mut wire, 0..1);
     assert_disturbed_export_fails(addr, (file, ""), 0, || fs::write(file, "earlier").unwrap(), "exists already");
     let flush = || wire.assert_reply("FLUSHALL", "+OK|");
     assert_disturbed_export_fails(addr, (file, " --replace --verify"), 1, flush, "the source lacks them");
+
     fill(&mut wire, 0..1);
     assert_disturbed_export_fails(addr, (file, " --replace"), 0, || wire.assert_reply("SWAPDB 0 1", "+OK|"), "SWAPDB");
+
     let restart = || {
         cluster.nodes[0].kill();
         cluster.restart(0);
     };
     assert_disturbed_export_fails(addr, (file, " --replace"), 0, restart, "has restarted");
+
     (0..2).for_each(|_| _ = cluster.add());
     cluster.wait_settled(3);
     fill(&mut cluster.nodes[0].connect_raw(), 0..100);
@@ -354,6 +377,7 @@ fn export_without_a_quorum_succeeds_only_if_every_slot_has_a_holder() {
         let mut wire = cluster.nodes[0].connect_raw();
         fill(&mut wire, 0..100);
         wire.assert_reply("WAIT 1 0", ":1|");
+
         cluster.nodes[1..].iter().for_each(NodeProcess::freeze);
         let survivor = &cluster.nodes[0];
         if count == 2 {
@@ -402,6 +426,7 @@ fn import_goes_on_after_a_value_that_is_too_large() {
     ]);
     wire.assert_reply("SELECT 1|SET later v", "+OK|+OK|");
     assert!(run_cli(&format!("export {} --replace --node {}", file.path().display(), source.addr())).0);
+
     for (limit, reason) in [
         (["--maxmemory", "12mb"], "too large for the destination's memory"),
         (["--proto-max-bulk-len", "1mb"], "or client-query-buffer-limit"),

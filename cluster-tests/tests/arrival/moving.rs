@@ -76,6 +76,7 @@ fn with_concurrent_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R)
     let writes = AtomicU32::new(0);
     let is_over = AtomicBool::new(false);
     eprintln!("seed {seed}");
+
     thread::scope(|scope| {
         scope.spawn(|| {
             let mut rng = fastrand::Rng::with_seed(seed);
@@ -85,6 +86,7 @@ fn with_concurrent_writes<R>(addr: SocketAddr, act: impl FnOnce(&dyn Fn()) -> R)
                 writes.fetch_add(1, Relaxed);
             }
         });
+
         let more = || {
             let wanted = writes.load(Relaxed) + 3000;
             wait_until("more writes", || writes.load(Relaxed) >= wanted);
@@ -146,12 +148,14 @@ fn keys_that_were_deleted_during_a_long_break_do_not_stay() {
     let mut wire = old.connect_raw();
     fill(&mut wire, 0..10);
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+
     // Freeze the import until further writes have pushed the DEL out of the source's replication backlog. The import
     // then needs a full resync, and never receives the DEL.
     import.signal("-STOP");
     wire.assert_reply("CLIENT KILL TYPE replica|DEL key:1", ":1|:1|");
     fill(&mut wire, 10..20_000);
     import.signal("-CONT");
+
     import.wait_for_log("copied again");
     wait_until("all is copied", || key_counts(node.addr()) == key_counts(old.addr));
     import.stop_and_assert_verified();
@@ -165,11 +169,13 @@ fn server_that_refuses_psync_is_followed_by_tracking_and_so_is_the_way_back() {
     let node = cluster.nodes[0].addr();
     old.connect_raw().assert_reply("ACL SETUSER mover on >p@ss ~* +@all -psync", "+OK|");
     fill_with_every_type(&mut old.connect_raw());
+
     for (source, command) in [(old.addr, "import"), (node, "export")] {
         let line = format!("{command} redis://mover:p%40ss@{} --node {node}", old.addr);
         let following = with_concurrent_writes(source, |more| (FollowProcess::start(&line), more()).0);
         let_short_ttls_pass(&mut Wire::connect(source));
         assert_eq!(following.stop_and_assert_verified().contains("refuses PSYNC"), command == "import");
+
         let (is_ok, output) = run_cli(&format!("{line} --follow"));
         assert!(!is_ok && output.contains("FLUSHALL first"), "{output}");
         old.connect_raw().assert_reply("FLUSHALL", "+OK|");
@@ -183,15 +189,18 @@ fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_
     let mut cluster = ClusterProcess::start(2, &[]);
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, cluster.nodes[0].addr()));
     old.connect_raw().assert_reply("SET first v", "+OK|");
+
     cluster.nodes[0].terminate();
     cluster.nodes[0].wait();
     old.connect_raw().assert_reply("MSET second v third v", "+OK|");
     let mut wire = cluster.nodes[1].connect_raw();
     wait_until("the write arrives", || wire.query_text("DBSIZE") == "3");
+
     let addr = old.addr;
     let port = old.addr.port().to_string();
     import.signal("-STOP");
     drop(old);
+
     let dir = TempDir::new().unwrap();
     let mut empty = Command::new(peer)
         .args(IMMEDIATE_SYNC_FLAGS)
@@ -202,6 +211,7 @@ fn import_goes_on_through_another_member_and_keeps_its_copy_if_the_source_comes_
     wait_until("the source listens", || TcpStream::connect(addr).is_ok());
     Wire::connect(addr).assert_reply("SET first new", "+OK|");
     import.signal("-CONT");
+
     wait_until("the import ends", || import.0.try_wait().unwrap().is_some() || wire.query_text("DBSIZE") != "3");
     empty.kill().and_then(|()| empty.wait()).unwrap();
     wire.assert_reply("DBSIZE|GET first", ":3|$1|v|");
@@ -229,10 +239,12 @@ fn lists_that_were_emptied_do_not_count_as_keys_that_the_source_has_lost() {
     let node = NodeProcess::start_standalone(&[]);
     let mut source = old.connect_raw();
     let mut wire = node.connect_raw();
+
     (0..10).for_each(|at| source.assert_reply(&format!("RPUSH list:{at} job"), ":1|"));
     let mut import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
     (1..10).for_each(|at| source.assert_reply(&format!("LPOP list:{at}"), "$3|job|"));
     wait_until("the pops arrive", || wire.query_text("DBSIZE") == "1");
+
     // After SWAPDB the import needs a new snapshot.
     source.assert_reply("SWAPDB 0 1", "+OK|");
     import.wait_for_log("copied again");
@@ -257,9 +269,11 @@ fn way_back_deletes_no_key_at_a_join_or_when_the_cluster_is_lost() {
     let node = cluster.nodes[0].addr();
     fill(&mut cluster.nodes[0].connect_raw(), 0..100);
     let mut export = FollowProcess::start(&format!("export redis://{} --node {node}", old.addr));
+
     cluster.add();
     export.wait_for_log("copied again");
     wait_until_slot_tables_agree(&mut cluster.nodes);
+
     // Frozen members take over no slot, so the survivor lacks the keys that only these two have.
     cluster.nodes[1..].iter().for_each(NodeProcess::freeze);
     cluster.nodes[1..].iter_mut().for_each(NodeProcess::kill);
@@ -275,11 +289,13 @@ fn import_keeps_its_copy_if_the_source_refuses_to_be_read_again() {
     let old = ServerProcess::start(&peer, None, &[]);
     let mut source = old.connect_raw();
     fill(&mut source, 0..10);
+
     for denial in ["-scan", "-dump", "resetkeys"] {
         let node = NodeProcess::start_standalone(&[]);
         source.assert_reply("ACL SETUSER mover on >secret ~* +@all", "+OK|");
         let line = format!("import redis://mover:secret@{} --node {} --scan", old.addr, node.addr());
         let mut import = FollowProcess::start(&line);
+
         source.query_text(&format!("ACL SETUSER mover {denial}"));
         source.query_text("CLIENT KILL USER mover");
         assert!(!import.0.wait().unwrap().success() && import.log().contains("NOPERM"), "{}", import.log());
@@ -293,11 +309,13 @@ fn import_from_a_replica_continues_in_the_database_of_its_master() {
     let [master, replica] = [(); 2].map(|()| ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS));
     let node = NodeProcess::start_standalone(&[]);
     let mut wire = master.connect_raw();
+
     replica.connect_raw().assert_reply(&format!("REPLICAOF 127.0.0.1 {}", master.addr.port()), "+OK|");
     wait_until("the replica is up", || {
         replica.connect_raw().query_text("INFO replication").contains("master_link_status:up")
     });
     wire.assert_reply("SELECT 3|SET before v|WAIT 1 0", "+OK|+OK|:1|");
+
     let import = FollowProcess::start(&format!("import redis://{} --node {}", replica.addr, node.addr()));
     wire.assert_reply("SET after v|WAIT 1 0", "+OK|:1|");
     wait_until("the write arrives", || key_counts(node.addr()) != ["db3:keys=1"]);
@@ -311,12 +329,14 @@ fn import_fails_if_the_destination_has_evicted_what_it_got() {
     let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
     let node = NodeProcess::start_standalone(&["--maxmemory", "14mb"]);
     let import = FollowProcess::start(&format!("import redis://{} --node {}", old.addr, node.addr()));
+
     // Use random text, so that compression saves at most a third.
     let text = String::from_iter(std::iter::repeat_with(fastrand::alphanumeric).take(1_000_000));
     let mut wire = old.connect_raw();
     for key in 0..600 {
         wire.query(&["SET", &key.to_string(), &text[key * 1500..][..50_000]]);
     }
+
     import.stop_and_expect(false, "the destination lacks them");
     let (is_ok, output) = run_cli(&format!("import redis://{} --node {}", old.addr, node.addr()));
     assert!(!is_ok && output.contains("the destination lacks them"), "{output}");
@@ -345,11 +365,13 @@ fn import_deletes_only_what_it_has_written() {
         let node = NodeProcess::start_standalone(&[]);
         let mut source = old.connect_raw();
         let mut wire = node.connect_raw();
+
         source.assert_reply("SET k0 v", "+OK|");
         source.query(&["FUNCTION", "LOAD", &FUNCTION_LIBRARY.replace("answer", "copied")]);
         let import = FollowProcess::start(&format!("import redis://{} --node {}{flags}", old.addr, node.addr()));
         wire.assert_reply("SET foreign v", "+OK|");
         wire.query(&["FUNCTION", "LOAD", FUNCTION_LIBRARY]);
+
         // After SWAPDB the import needs a new snapshot.
         let steps = [
             "SWAPDB 1 2|DEL k0",
@@ -358,6 +380,7 @@ fn import_deletes_only_what_it_has_written() {
             "FUNCTION FLUSH|FLUSHALL",
             "SELECT 1|SET foreign v|DEL foreign|SELECT 0|DEL k4",
         ];
+
         for (at, step) in steps.into_iter().enumerate() {
             let next = at + 1;
             format!("MULTI|{step}|SET k{next} v|EXEC").split('|').for_each(|line| drop(source.query_text(line)));
@@ -366,6 +389,7 @@ fn import_deletes_only_what_it_has_written() {
             });
             assert_eq!(wire.query_text("EXISTS foreign"), "1", "{step}{flags}");
         }
+
         import.stop_and_expect(false, "another client has written them (such as 'foreign')");
         wire.assert_reply("DBSIZE|FCALL answer 0", ":2|:42|");
         assert!(wire.query_text("FCALL copied 0").contains("not found"));
@@ -390,10 +414,12 @@ fn import_reads_all_masters_of_a_redis_cluster() {
         master.connect_raw().assert_reply(&format!("CLUSTER ADDSLOTSRANGE {slots}"), "+OK|");
         master
     });
+
     masters[0].connect_raw().assert_reply(&format!("CLUSTER MEET 127.0.0.1 {}", masters[1].addr.port()), "+OK|");
     wait_until("the cluster is up", || {
         masters.iter().all(|master| master.connect_raw().query_text("CLUSTER INFO").contains("state:ok"))
     });
+
     // Send each key to both masters. The master that does not own it refuses it.
     let write = |keys: std::ops::Range<u32>| {
         masters
@@ -402,6 +428,7 @@ fn import_reads_all_masters_of_a_redis_cluster() {
             .for_each(|mut wire| keys.clone().for_each(|key| drop(wire.query_text(&format!("INCR k{key}")))));
     };
     write(0..500);
+
     let node = NodeProcess::start_standalone(&[]);
     let import = FollowProcess::start(&format!("import redis://{} --node {}", masters[1].addr, node.addr()));
     masters[0].connect_raw().assert_reply("FLUSHALL", "+OK|");
@@ -415,10 +442,12 @@ fn commands_of_the_guide_work() {
     let (Some(_), Some((peer, _))) = (programs::find("redis-cli"), reference_servers().into_iter().next()) else {
         return;
     };
+
     let old = ServerProcess::start(&peer, None, &IMMEDIATE_SYNC_FLAGS);
     let cluster = ClusterProcess::start(2, &[]);
     let dir = TempDir::new().unwrap();
     fill_with_every_type(&mut old.connect_raw());
+
     let blocks = include_str!("../../../docs/from-redis.md").split("```sh\n").skip(1);
     let script: String = blocks.filter_map(|block| block.split("```").next()).collect();
     let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
@@ -428,6 +457,7 @@ fn commands_of_the_guide_work() {
         shell.env("OLD", old.addr.to_string()).env("NEW", cluster.nodes[1].addr().to_string()),
         script.as_bytes(),
     );
+
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && text.matches("no difference").count() == 4, "{text}");
     assert_same_data(cluster.nodes[0].addr(), old.addr);

@@ -75,10 +75,12 @@ fn single_node_uses_the_snapshot_of_its_stop_once_and_only_while_it_is_fresh() {
 fn dump_from_before_a_refused_snapshot_is_not_loaded() {
     let mut cluster = start_filled_cluster(1, &[]);
     cluster.nodes[0].connect_raw().assert_reply("SAVE", "+OK|");
+
     // Backdate dump.rdb, so that it is older than later files despite the file system's coarse timestamps.
     let dump = std::fs::File::open(cluster.nodes[0].cluster_file().with_file_name("dump.rdb")).unwrap();
     dump.set_modified(std::time::UNIX_EPOCH).unwrap();
     stop(&mut cluster, &[0]);
+
     let node = &mut cluster.nodes[0];
     std::fs::write(node.cluster_file().with_extension("rdb"), "damaged").unwrap();
     for _ in 0..2 {
@@ -93,6 +95,7 @@ fn dump_from_before_a_refused_snapshot_is_not_loaded() {
 fn node_that_cannot_record_its_run_says_so_and_keeps_its_next_snapshot() {
     let mut cluster = start_filled_cluster(1, &[]);
     stop(&mut cluster, &[0]);
+
     // Make the write fail: create a folder with the name of the temporary file, which ends with the process id.
     let mut blocked = Command::new("sh");
     blocked
@@ -101,6 +104,7 @@ fn node_that_cannot_record_its_run_says_so_and_keeps_its_next_snapshot() {
         .arg(binary());
     cluster.nodes[0].start_again_with(blocked, &[]);
     cluster.nodes[0].wait_until("reports it", |node| node.log().contains("cannot write"));
+
     stop(&mut cluster, &[0]);
     restart_in_order(&mut cluster, &[0]);
     assert_key_count(&cluster.nodes[0], KEYS);
@@ -165,6 +169,7 @@ fn cluster_that_is_stopped_under_writes_has_every_acknowledged_one() {
                     acknowledged.fetch_add(1, Relaxed);
                 }
             });
+
             wait_until("some writes", || acknowledged.load(Relaxed) > 200);
             if round == 0 {
                 let (is_ok, output) = run_cli(&format!("stop --cluster --node {}", cluster.nodes[0].addr()));
@@ -172,6 +177,7 @@ fn cluster_that_is_stopped_under_writes_has_every_acknowledged_one() {
             }
             stop(&mut cluster, &[0, 1, 2]);
         });
+
         let seeds = format!("{},{}", cluster.nodes[1].addr(), cluster.nodes[2].addr());
         let wait = if round == 0 { "1m" } else { "5s" };
         for at in back {
@@ -179,6 +185,7 @@ fn cluster_that_is_stopped_under_writes_has_every_acknowledged_one() {
             cluster.nodes[*at].wait_ready();
         }
         cluster.wait_settled(back.len());
+
         let count = acknowledged.into_inner();
         let mut wire = cluster.nodes[2].connect_raw();
         // Do not check the key `deleted + 1`: its deletion may have run without being acknowledged.
@@ -285,12 +292,14 @@ fn single_node_and_a_copy_of_its_dir_start_together() {
     for _ in 0..8 {
         let mut cluster = start_filled_cluster(1, &[]);
         stop(&mut cluster, &[0]);
+
         let copy = tempfile::tempdir().unwrap();
         let [original, twin] = [cluster.nodes[0].addr(), same_port_on_other_ip(&cluster.nodes[0])];
         for extension in ["cluster", "rdb", "run"] {
             let file = cluster.nodes[0].cluster_file().with_extension(extension);
             std::fs::copy(&file, copy.path().join(file.file_name().unwrap())).unwrap();
         }
+
         cluster.restart(0);
         cluster.nodes.push(start_in_dir(copy.path(), twin, Some(original)));
         cluster.wait_settled(2);
@@ -375,11 +384,13 @@ fn stop_saves_all_writes_of_a_script_or_none() {
         let script = format!("redis.call('set', 'a', 1) for i = 1, {turns} do end redis.call('set', 'b', 1)");
         let mut client = cluster.nodes[0].connect_raw();
         let mut other = cluster.nodes[0].connect_raw();
+
         thread::scope(|scope| {
             scope.spawn(|| client.query(&["EVAL", &script, "0"]));
             wait_until("it runs", || other.query_text("GET a") != "Null");
             stop(&mut cluster, &[0]);
         });
+
         restart_in_order(&mut cluster, &[0]);
         assert_eq!(cluster.nodes[0].connect_raw().query_text("DBSIZE"), wanted);
     }
@@ -475,11 +486,13 @@ fn stop_while_one_node_has_loaded_and_another_has_not_keeps_all_keys() {
     wire.assert_reply("SELECT 8", "+OK|");
     (0..30).for_each(|part| fill(&mut wire, part * 10_000..(part + 1) * 10_000));
     stop(&mut cluster, &[0, 1]);
+
     (0..2).for_each(|at| cluster.restart(at));
     wait_until("one node serves", || {
         cluster.nodes.iter().any(|node| !node.cluster_file().with_extension("rdb").exists())
     });
     stop(&mut cluster, &[0, 1]);
+
     restart_in_order(&mut cluster, &[0, 1]);
     assert_key_count(&cluster.nodes[0], KEYS);
     cluster.nodes[0].connect_raw().assert_reply("SELECT 8|DBSIZE", "+OK|:300000|");

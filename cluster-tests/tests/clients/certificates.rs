@@ -74,6 +74,7 @@ fn self_signed_certificate_is_refused_if_it_is_unknown_or_has_expired() {
         "for n in unknown old; do openssl req -x509 {NEW_KEY} -subj /CN=$n -keyout $n.key -out $n.crt; done
          openssl x509 -in old.crt -key old.key -days -1 -out ended && mv ended old.crt; cat old.crt >>ca.crt"
     ));
+
     for (server, client) in [("ca", "ca"), ("ca", "unknown"), ("ca", "old"), ("unknown", "ca"), ("old", "ca")] {
         let output = folder.ask(&folder.start(server), client);
         assert_eq!(
@@ -94,14 +95,17 @@ fn certificates_without_extensions_work_or_get_a_command() {
     if version.contains("Version: 3") {
         return programs::print_skip_reason("this openssl makes no certificates of version 1");
     }
+
     let mut node = folder.start("node");
     folder.follow_advice(&folder.ask(&node, "tool"), "tool.crt: the certificate has X.509 version 1");
     node.wait_until("it logs the refusal", |node| node.log().contains("handshake failed"));
     folder.follow_advice(&node.log(), "the client's certificate has X.509 version 1");
+
     let output = folder.ask(&node, "client");
     assert!(output.starts_with("PONG"), "{output}");
     folder.follow_advice(&output, "the server's certificate has X.509 version 1");
     folder.follow_advice(&node.log(), "node.crt: the certificate has X.509 version 1");
+
     for (server, client) in [("node", "tool"), ("server", "client")] {
         assert_eq!(folder.ask(&folder.start(server), client), "PONG\nOK\n");
     }

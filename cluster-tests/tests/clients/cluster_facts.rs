@@ -31,6 +31,7 @@ fn slot_ranges_with_owner_port(connection: &mut Connection) -> Vec<(u32, u32, u1
 fn every_node_names_the_same_owner_of_every_slot() {
     let cluster = shared::lock_empty_cluster();
     let ports: BTreeSet<u16> = cluster.nodes.iter().map(|node| node.redirect_addr().port()).collect();
+
     let mut seen = BTreeSet::new();
     for mut connection in connect_to_redirect_ports(&cluster) {
         let mut owners = BTreeMap::new();
@@ -41,6 +42,7 @@ fn every_node_names_the_same_owner_of_every_slot() {
         assert_eq!(owners.values().copied().collect::<BTreeSet<_>>(), ports);
         seen.insert(owners.into_values().collect::<Vec<_>>());
     }
+
     assert_eq!(seen.len(), 1, "nodes contradict each other");
 }
 
@@ -53,6 +55,7 @@ fn nodes_shards_and_ids_agree_with_each_other() {
         let me: String = call(&mut connection, "CLUSTER MYID");
         let mine = nodes.lines().find(|line| line.contains("myself,master")).expect("a line about itself");
         assert!(mine.starts_with(&me), "{mine}");
+
         let mut covered = 0;
         for line in nodes.lines() {
             let fields: Vec<&str> = line.split(' ').collect();
@@ -64,9 +67,11 @@ fn nodes_shards_and_ids_agree_with_each_other() {
         }
         assert_eq!((nodes.lines().count(), covered), (3, SLOTS));
         ids.insert(nodes.lines().map(|line| line[..40].to_owned()).collect::<BTreeSet<_>>());
+
         let shards: Vec<Value> = call(&mut connection, "CLUSTER SHARDS");
         assert_eq!(shards.len(), 3);
     }
+
     assert_eq!(ids.len(), 1, "nodes name different members");
 }
 
@@ -93,19 +98,23 @@ fn keys_of_a_slot_are_counted_at_its_owner() {
     for number in 0..10 {
         call::<()>(&mut through, &format!("SET {{t}}{number} v"));
     }
+
     let (_, _, owner) =
         *slot_ranges_with_owner_port(&mut shared::connect_to(&cluster.nodes[0].redirect_addr().to_string(), "resp2"))
             .iter()
             .find(|(first, last, _)| (*first..=*last).contains(&u32::from(slot)))
             .expect("an owner");
     let mut connection = shared::connect_to(&format!("127.0.0.1:{owner}"), "resp2");
+
     assert_eq!(call::<u32>(&mut connection, &format!("CLUSTER COUNTKEYSINSLOT {slot}")), 10);
     let keys: BTreeSet<String> = call(&mut connection, &format!("CLUSTER GETKEYSINSLOT {slot} 100"));
     assert_eq!(keys, (0..10).map(|number| format!("{{t}}{number}")).collect());
+
     let stats: Vec<(u32, Value)> = call(&mut connection, &format!("CLUSTER SLOT-STATS SLOTSRANGE {slot} {slot}"));
     assert_eq!(stats.len(), 1);
     let of_slot: BTreeMap<String, i64> = from_redis_value(stats[0].1.clone()).expect("statistics");
     assert_eq!(of_slot["key-count"], 10);
+
     let sum: i64 = (cluster.nodes.iter())
         .map(|node| call::<i64>(&mut shared::connect_to(&node.redirect_addr().to_string(), "resp2"), "DBSIZE"))
         .sum();

@@ -82,6 +82,7 @@ fn it_follows_redirects_with_the_option_for_clusters() {
 fn cluster_check_succeeds_at_every_redirect_port() {
     let Some(cli) = RedisCli::start() else { return };
     cli.fill(50);
+
     for port in cli.redirect_ports() {
         let mut command = Command::new(&cli.program);
         command.args(["--cluster", "check", &format!("127.0.0.1:{port}")]);
@@ -90,6 +91,7 @@ fn cluster_check_succeeds_at_every_redirect_port() {
         assert!(output.status.success(), "{text}");
         assert!(text.contains("[OK] All nodes agree") && text.contains("[OK] All 16384 slots covered"), "{text}");
     }
+
     for port in cli.redirect_ports() {
         let mut command = Command::new(&cli.program);
         command.args(["--cluster", "info", &format!("127.0.0.1:{port}")]);

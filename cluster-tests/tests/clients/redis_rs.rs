@@ -52,13 +52,16 @@ fn its_cluster_client_splits_commands_over_slots() {
     block_on(async {
         let mut connection = connect(cluster.nodes[1].redirect_addr(), "resp3").await;
         set_and_get(&mut connection, "k", 1000).await;
+
         let keys: Vec<String> = (0..1000).map(|number| format!("k:{number}")).collect();
         let values: Vec<u32> = redis::cmd("MGET").arg(&keys).query_async(&mut connection).await.expect("MGET");
         assert_eq!(values, (0..1000).collect::<Vec<_>>());
+
         let pairs: Vec<_> = keys.iter().map(|key| (key, "x")).collect();
         connection.mset(&pairs).await.expect("MSET");
         assert_eq!(connection.get("k:7").await.expect("GET").as_deref(), Some("x"));
         assert_eq!(connection.del(&keys).await.expect("DEL"), 1000);
+
         let mut pipe = redis::pipe();
         pipe.atomic().incr("{t}a", 1).incr("{t}a", 41);
         let sums: (i64, i64) = pipe.query_async(&mut connection).await.expect("MULTI");

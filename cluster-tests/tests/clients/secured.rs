@@ -25,6 +25,7 @@ fn check_clients(host: &str, more_arguments: &[&str]) {
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem()).expect("a file");
     let pem = file.path().to_str().expect("text");
+
     let arguments = [
         ["--tls-listen", "127.0.0.1:0"],
         ["--tls-cert-file", pem],
@@ -35,6 +36,7 @@ fn check_clients(host: &str, more_arguments: &[&str]) {
     let cluster = ClusterProcess::start(2, &[arguments.as_flattened(), more_arguments].concat());
     let [port, redirect_port] =
         ["tls-listen", "tls-redirect-listen"].map(|name| cluster.nodes[0].configured_addr(name).port().to_string());
+
     let python = programs::python_with("redis").map(Command::new);
     for (command, script) in
         [(python, include_str!("secured.py")), (node_js_with("ioredis"), include_str!("secured.js"))]
@@ -43,10 +45,12 @@ fn check_clients(host: &str, more_arguments: &[&str]) {
         let output = programs::run(command.args(["-", &port, pem, &redirect_port, host]), script.as_bytes());
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
+
     let node = format!("{host}:{port}");
     let doctor = programs::run(Command::new(binary()).args(["doctor", "--tls", "--cacert", pem, "--node", &node]), b"");
     let report = String::from_utf8_lossy(&doctor.stdout);
     assert!(report.contains("members checked: 2") && !report.contains("cannot be"), "{doctor:?}");
+
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         let builder = rondache_client::Client::builder().seed(format!("rediss://{host}:{redirect_port}"));
         let client = builder.tls_authorities(made.cert.pem()).build().await.expect("a client");

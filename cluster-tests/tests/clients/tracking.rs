@@ -41,6 +41,7 @@ impl TrackingClient {
         let began = Instant::now();
         while !keys.is_empty() {
             assert!(began.elapsed() < SETTLE_TIMEOUT, "not told of {keys:?}");
+
             // Send a PING, because redis-rs reads push messages only while it waits for a reply.
             self.query::<Value>(&["PING"]);
             for info in self.invalidation_pushes.try_iter().filter(|info| info.kind == PushKind::Invalidate) {
@@ -93,6 +94,7 @@ fn reader_at_any_node_gets_invalidations_of_changes_through_any_other() {
 fn keys_read_by_one_command_over_many_slots_or_in_a_transaction_are_tracked() {
     let cluster = shared::lock_empty_cluster();
     let mut reader = TrackingClient::start_after_flush(&cluster.nodes[0], &[]);
+
     let keys = keys("m");
     let mut words = vec!["MGET"];
     words.extend(keys.iter().map(String::as_str));
@@ -100,6 +102,7 @@ fn keys_read_by_one_command_over_many_slots_or_in_a_transaction_are_tracked() {
     assert_eq!(values, vec![None; keys.len()]);
     write(&cluster.nodes[1], &keys, "v");
     reader.wait_for_invalidations(keys);
+
     for number in 0..10 {
         let key = format!("t{number}");
         reader.query::<()>(&["MULTI"]);

@@ -25,6 +25,7 @@ impl Valkey {
             .spawn()
             .expect("Valkey starts");
         let mut valkey = Self { child, addr };
+
         let deadline = Instant::now() + TEST_TIMEOUT;
         while TcpStream::connect(addr).is_err() {
             assert!(matches!(valkey.child.try_wait(), Ok(None)), "Valkey has ended");

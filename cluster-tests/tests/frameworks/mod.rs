@@ -102,15 +102,18 @@ impl Application {
     fn run(&self, url: &str, variables: &[(&str, &str)], mut midway: impl FnMut()) -> Option<Result<(), String>> {
         let mut command = self.command()?;
         send(url, &redis::cmd("FLUSHALL"));
+
         let errors = tempfile::NamedTempFile::new().expect("a temporary file");
         command.env("REDIS_URL", url).envs(variables.iter().copied()).stderr(errors.reopen().expect("the file exists"));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
+
         let lines = BufReader::new(child.stdout.take().expect("its output is a pipe")).lines();
         for _ in lines.map_while(Result::ok).filter(|line| line == "midway") {
             midway();
             // Ignore a failed write: if the application has died meanwhile, its exit status shows that.
             let _ = writeln!(child.stdin.as_mut().expect("its input is a pipe"));
         }
+
         let status = child.wait().expect("it ends");
         eprintln!("{} with {url}: {status}", self.path);
         let errors = std::fs::read_to_string(errors).unwrap_or_default();
@@ -152,6 +155,7 @@ fn frameworks_work_spread_over_three_nodes_or_ask_for_a_whole_database() {
             result => result,
         })
     });
+
     // The queues for Node.js also work with a hash tag in their prefix.
     check_each_application(|application| {
         let has_prefix = application.needs_whole_db && application.path.starts_with("node/");
@@ -214,17 +218,20 @@ fn celery_on_one_node_is_told_what_to_do_and_goes_on_with_three() {
     let node = &mut cluster.nodes[0];
     let Some(result) = celery.run(&url(node, SPREAD_DB), &[], || ()) else { return };
     assert_eq!(result, Ok(()));
+
     let doctor = |node: &NodeProcess| {
         let output = programs::run(Command::new(binary()).args(["doctor", "--node", &node.addr().to_string()]), b"");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     node.wait_until("names the remedy", |node| doctor(node).contains("--whole-databases 0,8-15"));
+
     let keys = node.connect_raw().query_text("DBSIZE");
     node.terminate();
     node.wait();
     node.start_again(&["--whole-databases=0,8-15".to_owned()]);
     node.wait_ready();
     assert!(doctor(node).contains("Can I add a node? Yes"));
+
     (0..2).for_each(|_| _ = cluster.add());
     cluster.wait_settled(3);
     let results = cluster.nodes[2].connect_raw().query_text("EVAL return(#redis.call('KEYS','celery-task-meta-*')) 0");

@@ -35,6 +35,7 @@ fn commands_about_connections_in_a_transaction_run_at_the_entry_node() {
     let key = key_owned_by(&nodes[0], "k");
     let mut bystanders: Vec<Wire> = (0..20).map(|_| nodes[0].connect_raw()).collect();
     let ids: Vec<String> = bystanders.iter_mut().map(|wire| wire.query_text("CLIENT ID")).collect();
+
     let mut wire = nodes[1].connect_raw();
     let mut victim = nodes[1].connect_raw();
     let own = wire.query_text("CLIENT ID");
@@ -43,11 +44,13 @@ fn commands_about_connections_in_a_transaction_run_at_the_entry_node() {
     wire.expect(&format!("+OK|{}*4|+OK|:{own}|+OK|:1|", "+QUEUED|".repeat(4)));
     victim.expect_closed();
     assert_eq!(wire.query_text("CLIENT GETNAME"), "me");
+
     for id in ids.iter().filter(|id| **id != own) {
         wire.assert_reply(&format!("MULTI|SET {key} 1|CLIENT KILL ID {id}"), "+OK|+QUEUED|+QUEUED|");
         wire.query_text("EXEC");
     }
     bystanders.iter_mut().for_each(|bystander| bystander.assert_reply("PING", "+PONG|"));
+
     wire.assert_reply(&format!("MULTI|SET {key} 2"), "+OK|+QUEUED|");
     assert!(wire.query_line("HELLO 3").starts_with("-ERR"));
     assert_contains(&wire.query_line("EXEC"), "EXECABORT");
@@ -77,6 +80,7 @@ fn client_that_was_killed_or_unblocked_takes_no_element() {
             let id = waiter.query_text("CLIENT ID");
             waiter.send(&format!("BLPOP {key} 0"));
             wait_until_blocked(entry, &id);
+
             operator.assert_reply(&format!("CLIENT {ending} {id}|RPUSH {key} job"), ":1|:1|");
             assert_eq!(operator.query_text(&format!("LPOP {key}")), "job", "{ending}");
         }

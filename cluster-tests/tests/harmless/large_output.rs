@@ -37,6 +37,7 @@ fn commands_that_repeat_a_value_fail_through_any_node() {
     let nodes = three_nodes(&[]);
     let tag = format!("{{{}}}", key_owned_by(&nodes[0], "k"));
     fill_with_large_values(&mut nodes[0].connect_raw(), &tag);
+
     for entry in &nodes[..2] {
         let mut wire = entry.connect_raw();
         for line in [
@@ -49,6 +50,7 @@ fn commands_that_repeat_a_value_fail_through_any_node() {
             assert_contains(&wire.query_line(&line), TOO_LARGE);
             assert_peak_rss_below(PEAK_MIB_MAX, &nodes[0], &line[..10]);
         }
+
         wire.assert_reply("MULTI", "+OK|");
         for _ in 0..2000 {
             wire.assert_reply(&format!("HGET {tag}h f"), "+QUEUED|");
@@ -56,6 +58,7 @@ fn commands_that_repeat_a_value_fail_through_any_node() {
         assert_contains(&wire.query_text("EXEC"), TOO_LARGE);
         wire.assert_reply(&format!("STRLEN {tag}s1"), ":1048576|");
     }
+
     nodes.iter().for_each(|node| assert_peak_rss_below(PEAK_MIB_MAX, node, "all"));
 }
 
@@ -94,6 +97,7 @@ fn library_functions_keep_to_the_limit_of_a_script() {
     let node = NodeProcess::start_standalone(&["--threads", "1"]);
     let mut wire = node.connect_raw();
     fill_with_large_values(&mut wire, "");
+
     for call in [
         "cmsgpack.pack(t)",
         "cjson.encode(t)",
@@ -147,6 +151,7 @@ fn request_that_has_seen_two_owners_die_is_not_sent_to_a_third() {
     let mut nodes = cluster.nodes;
     wait_until_slot_tables_agree(&mut nodes);
     nodes.rotate_right(1);
+
     let mut wire = nodes[0].connect_raw();
     wire.send_bytes(&encode_request(&["EVAL_RO", "redis.log(redis.LOG_WARNING, 'fatal') while true do end", "1", "k"]));
     for _ in 0..2 {
@@ -158,6 +163,7 @@ fn request_that_has_seen_two_owners_die_is_not_sent_to_a_third() {
         });
         nodes.remove(1 + owner.unwrap()).kill();
     }
+
     assert_contains(&wire.read_line(), "two");
     assert!(nodes.iter().all(|node| !node.log().contains("fatal")));
 }

@@ -24,9 +24,11 @@ fn new_connection_kills_a_script_while_other_threads_wait_for_it() {
         let mut runner = node.connect_raw();
         let mut others: Vec<Wire> = (0..4).map(|_| node.connect_raw()).collect();
         others.iter_mut().for_each(|other| other.assert_reply("PING", "+PONG|"));
+
         start_script("while true do end", "k", &mut runner, &mut node);
         others.iter_mut().zip(["INFO", "DBSIZE", "GET k", "KEYS *"]).for_each(|(other, line)| other.send(line));
         assert_contains(&node.connect_raw().query_line("GET k"), "-BUSY");
+
         // With quotes the command is sent inline, as by `nc`.
         assert_eq!(node.connect_raw().query_line(r#"SCRIPT "KILL""#), "+OK");
         assert_contains(&runner.read_line(), "Script killed");
@@ -38,6 +40,7 @@ fn new_connection_kills_a_script_while_other_threads_wait_for_it() {
 fn script_cannot_hide_from_being_killed() {
     let mut node = NodeProcess::start_standalone(&["--threads", "1", "--busy-reply-threshold", "10"]);
     let mut runner = node.connect_raw();
+
     for script in [
         "local function f() while true do end end xpcall(f, f)",
         "while true do pcall(function() while true do end end) end",
@@ -63,13 +66,16 @@ fn with_default_settings_other_nodes_answer_busy_and_kill_the_script() {
     let elsewhere = key_owned_by(&nodes[2], "k");
     let mut runner = nodes[1].connect_raw();
     let mut watcher = nodes[0].connect_raw();
+
     start_script("while true do end", &key, &mut runner, &mut nodes[0]);
     watcher.send("INFO");
+
     let mut wire = nodes[2].connect_raw();
     assert_contains(&wire.query_line(&format!("GET {key}")), "-BUSY");
     wire.assert_reply(&format!("SET {elsewhere} v"), "+OK|");
     let warning = format!("ends it address={}", nodes[0].addr());
     nodes[2].wait_until("names the busy node", |node| node.log().contains(&warning));
+
     assert_eq!(wire.query_line("SCRIPT KILL"), "+OK");
     assert!(runner.read_line().starts_with('-'));
     nodes[2].wait_until("reaches the owner", |_| wire.query_line(&format!("EXISTS {key}")) == ":0");

@@ -84,6 +84,7 @@ fn script_leaves_no_values_and_no_options_behind() {
         eval(&mut wire, change, "k");
         assert_eq!(eval(&mut wire, &probe, "k"), before, "{change}");
     }
+
     let mut after_seed =
         || ["math.randomseed(7)", "return math.random(2^30)"].map(|script| eval(&mut wire, script, "k"));
     assert_ne!(after_seed(), after_seed());

@@ -26,11 +26,13 @@ fn restarted_node_ignores_another_cluster_at_the_address_of_a_former_member() {
             std::fs::read_to_string(node.cluster_file()).is_ok_and(|saved| saved.contains(&format!(":{taken}")))
         });
         cluster.nodes.iter_mut().for_each(NodeProcess::kill);
+
         let mut stranger = NodeProcess::start_on(taken, &words(strangers));
         stranger.wait_ready();
         let restarted = &mut cluster.nodes[0];
         restarted.start_again(&words(REMOTE_ACCESS_FLAGS));
         restarted.wait_ready();
+
         assert_eq!(restarted.cluster_id(), own);
         assert_eq!(stranger.status()["members"].as_array().map(Vec::len), Some(1));
     }
@@ -40,6 +42,7 @@ fn restarted_node_ignores_another_cluster_at_the_address_of_a_former_member() {
 fn crashed_node_replaces_itself_by_its_dir_at_other_addresses() {
     let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority"]);
     let [first, _, moving] = &mut cluster.nodes[..] else { unreachable!() };
+
     for host in 2..6 {
         moving.kill();
         wait_for_live_members(first, 2);
@@ -48,6 +51,7 @@ fn crashed_node_replaces_itself_by_its_dir_at_other_addresses() {
         moving.wait_settled(3);
     }
     first.wait_until("is healthy", |node| matches!(node.admin_get("/healthz"), Ok((200, _))));
+
     moving.kill();
     wait_for_live_members(first, 2);
     assert_eq!(first.status()["has_majority"], true);
@@ -76,6 +80,7 @@ fn nodes_on_all_addresses_need_no_default_route() {
 #[test]
 fn advertised_ports_may_differ_from_the_inner_ones() {
     let Some(network) = network_or_skip(2) else { return };
+
     let chain = "add table ip test; add chain ip test in { type nat hook prerouting priority 0; };";
     for (outer, inner) in [(7001, PORT), (8001, PORT + 1000), (30_000, PORT + 10_000)] {
         let rule = format!("add rule ip test in meta l4proto {{ tcp, udp }} th dport {outer} redirect to :{inner}");
@@ -84,13 +89,16 @@ fn advertised_ports_may_differ_from_the_inner_ones() {
     network
         .drop_incoming_packets(1, "meta l4proto { tcp, udp } ct direction original ct original proto-dst 16379")
         .expect("a rule");
+
     // The node is behind port forwarding, and cannot itself reach the address that it advertises.
     let outer = format!("{}:7001@30000", network.addr(1));
     let behind = start_on(&network, 1, &format!("--join {outer} --advertise {outer}"));
     let mut nodes = [start_on(&network, 0, &format!("--join {outer}")), behind];
     wait_until_slot_tables_agree(&mut nodes);
+
     fill(&mut nodes[0].connect_raw(), 0..100, 10);
     assert_eq!(count_existing_keys(&nodes[0], 0..100), Some(100));
+
     let mut cluster_client = rondache_test_kit::wire::Wire::connect(nodes[0].redirect_addr());
     let moved = format!(" {}:8001", network.addr(1));
     assert!((0..100).any(|key| cluster_client.query_text(&format!("GET key:{key}")).ends_with(&moved)));

@@ -34,12 +34,14 @@ fn evicted_key_count(node: &NodeProcess) -> u64 {
 fn clients_leave_files_for_other_nodes_and_the_admin_port() {
     let first = start_after_shell_command("ulimit -S -n 64 && ulimit -H -n 256");
     assert_eq!(first.connect_raw().query_text("CONFIG SET maxclients 10000"), "OK");
+
     let mut clients: Vec<_> = (0..300).map(|_| first.connect_raw()).collect();
     let served = clients
         .iter_mut()
         .filter_map(|wire| wire.try_query_line("PING").ok())
         .filter(|reply| reply.starts_with("+PONG"));
     assert!((100..192).contains(&served.count()));
+
     let at = |offset| SocketAddr::new(first.addr().ip(), first.port() + offset);
     let _idle: Vec<_> =
         (0..200).flat_map(|_| [ADMIN_OFFSET, BUS_OFFSET].map(|offset| connect_with_timeouts(at(offset)))).collect();
@@ -89,6 +91,7 @@ fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container(
         Ok(cgroup) => cgroup,
         Err(error) => return print_skip_reason(format_args!("needs a cgroup with a memory limit: {error}")),
     };
+
     let node = start_after_shell_command(&format!(
         "echo $$ > {}/cgroup.procs && export RONDACHE_MAXMEMORY=150mb",
         cgroup.0.display()
@@ -99,6 +102,7 @@ fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container(
         let reply = node.connect_raw().query(&[&["TOUCH".to_owned()], &keys[..]].concat()).expect("the node lives");
         assert!(reply.as_error().is_none(), "{reply:?}");
     };
+
     fill(&mut wire, 0..140_000, 900);
     for first in (1_000_000..1_020_000).step_by(100) {
         // Keep touching every fourth small value, so that evicting the others frees no whole memory page.
@@ -108,6 +112,7 @@ fn values_that_change_their_size_keep_the_node_below_the_limit_of_its_container(
         fill(&mut wire, first..first + 100, 20_000);
         touch((first..first + 100).collect());
     }
+
     assert!(evicted_key_count(&node) > 100_000);
 }
 
@@ -137,11 +142,13 @@ fn slots_move_away_from_a_whole_database_that_fills_its_owner() {
     let mut whole = cluster.nodes[0].connect_raw();
     assert_eq!(whole.query_text("SELECT 8"), "OK");
     fill(&mut whole, 0..70_000, 1000);
+
     cluster.nodes[0].wait_until("has moved slots", |node| {
         let status = node.status();
         (0..2).any(|at| status["members"][at]["slots_owned"].as_u64().is_some_and(|slots| slots < 4600))
     });
     wait_until_slot_tables_agree(&mut cluster.nodes);
+
     fill(&mut cluster.nodes[0].connect_raw(), 0..55_000, 1000);
     assert_eq!(
         (count_existing_keys(&cluster.nodes[0], 0..1000), cluster.nodes.iter().map(evicted_key_count).sum()),

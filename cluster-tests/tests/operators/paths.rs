@@ -13,15 +13,18 @@ fn assert_failover_on_packet_loss(condition: &str) {
     let Some(network) = network_or_skip(3) else { return };
     let mut nodes = start_cluster_on(&network, 3, "--write-acks 1");
     fill(&mut nodes[0].connect_raw(), 0..300, 3000);
+
     network.drop_incoming_packets(2, condition).expect("a rule");
     // Send large packets, so that their loss is noticed. Ignore the reply: the request may fail during the failover.
     nodes[0].connect_raw().query(&Vec::from_iter(
         (0..100).map(|at| if at == 0 { "EXISTS".to_owned() } else { at.to_string().repeat(500) }),
     ));
+
     nodes[..2].iter_mut().for_each(|node| node.wait_settled(2));
     assert_eq!(count_existing_keys(&nodes[1], 0..300), Some(300));
     wait_for_log(&mut nodes[0], "sends gossip, but TCP to");
     nodes[0].wait_until("tells the doctor", |node| run_doctor(node).1.contains("sends gossip, but TCP to"));
+
     network.run(2, "nft flush ruleset").expect("the rule is removed");
     wait_until_slot_tables_agree(&mut nodes);
     assert_eq!(count_existing_keys(&nodes[2], 0..300), Some(300));
@@ -65,17 +68,20 @@ fn slow_link_costs_the_replicas_and_no_key() {
     // Use a whole database: its keys have one owner, so only that owner's replication stream uses the link.
     assert_eq!(wire.query_text("SELECT 8"), "OK");
     fill(&mut wire, 0..1000, 10_000);
+
     let owner = nodes.iter().position(|node| {
         let status = node.status();
         status["members"][status["myself"].as_u64().unwrap_or(0) as usize]["keys"] == 1000
     });
     let owner = owner.expect("the database has an owner");
     network.run(owner, "tc qdisc add dev DEV root tbf rate 20mbit burst 32kb latency 50ms").expect("a slow link");
+
     let mut wire = nodes[owner].connect_raw();
     assert_eq!(wire.query_text("SELECT 8"), "OK");
     (0..30).for_each(|_| fill(&mut wire, 0..1000, 10_000));
     assert_eq!(wire.query_text("DBSIZE"), "1000");
     assert!(wire.query_text("INFO stats").contains("evicted_keys:0\r"));
+
     wait_for_log(&mut nodes[owner], "fell too far behind");
     nodes[owner].wait_until("has its replicas again", |node| matches!(node.admin_get("/healthz"), Ok((200, _))));
 }

@@ -21,12 +21,14 @@ fn connect_to_whole_database(node: &NodeProcess) -> Wire {
 fn two_nodes_that_are_restarted_in_turn_keep_their_keys() {
     let mut cluster = ClusterProcess::start(2, &[]);
     fill(&mut cluster.nodes[0].connect_raw(), 0..3_000, 10);
+
     // The first node asks to join just before the second begins to stop, or while it saves.
     for pause_ms in [0, 10, 40] {
         cluster.nodes[0].terminate();
         assert!(cluster.nodes[0].wait().success());
         cluster.restart(0);
         cluster.nodes[0].leave_alone_for(Duration::from_millis(pause_ms));
+
         cluster.nodes[1].terminate();
         assert!(cluster.nodes[1].wait().success());
         cluster.restart(1);
@@ -56,6 +58,7 @@ fn thin_link_costs_a_second_of_writes_at_most() {
     let keys = Vec::from_iter((0..2_000).map(|key| format!("{{a}}{key}")));
     wire.assert_reply(&format!("MSET {} old|WAIT 1 0", keys.join(" old ")), "+OK|:1|");
     network.run(owner, "tc qdisc add dev DEV root tbf rate 2mbit burst 16kb latency 20ms").expect("a thin link");
+
     // Write twice as much as the link carries.
     let began = Instant::now();
     let mut sent = Instant::now();
@@ -67,9 +70,11 @@ fn thin_link_costs_a_second_of_writes_at_most() {
         deleted_at.push(Instant::now());
         nodes[owner].leave_alone_for(Duration::from_millis(10));
     }
+
     network.pull_cable(owner).expect("a cut");
     let survivor = &mut nodes[1 - owner];
     wait_for_log(survivor, "has taken over slots");
+
     let mut wire = survivor.connect_raw();
     let undone = deleted_at.into_iter().zip(&keys).filter(|(_, key)| wire.query_text(&format!("GET {key}")) == "old");
     let undone = Vec::from_iter(undone.map(|(at, _)| at));
@@ -82,6 +87,7 @@ fn thin_link_costs_a_second_of_writes_at_most() {
 fn slow_node_loses_its_slots_and_gets_them_back() {
     let mut cluster = ClusterProcess::start(3, &["--write-acks", "1"]);
     fill(&mut cluster.nodes[0].connect_raw(), 0..3_000, 10);
+
     let began = Instant::now();
     while cluster.nodes[0].status()["live_members"] == 3 {
         assert!(began.elapsed() < Duration::from_secs(15), "{}", cluster.nodes[2].log_tail());
@@ -90,8 +96,10 @@ fn slow_node_loses_its_slots_and_gets_them_back() {
         cluster.nodes[2].thaw();
         cluster.nodes[2].leave_alone_for(Duration::from_millis(50));
     }
+
     assert_eq!(count_existing_keys(&cluster.nodes[0], 0..3_000), Some(3_000));
     wait_for_log(&mut cluster.nodes[2], "much slower than the other members");
+
     wait_until_slot_tables_agree(&mut cluster.nodes);
     assert_eq!(count_existing_keys(&cluster.nodes[2], 0..3_000), Some(3_000));
 }

@@ -28,12 +28,15 @@ fn assert_three_clusters_merge(meet: impl FnOnce(&mut [NodeProcess], &dyn Fn(usi
         nodes.push(start_on(&network, machine, "--join cache"));
         nodes[machine].wait_ready();
     }
+
     let oldest = nodes[0].cluster_id();
     fill(&mut nodes[0].connect_raw(), 0..300, 10);
     fill(&mut nodes[1].connect_raw(), 0..100, 20);
     (100..200).for_each(|key| assert_eq!(nodes[2].connect_raw().query_text(&format!("DEL key:{key}")), "0"));
+
     meet(&mut nodes, &|machine| network.set_hosts_entry(machine, "cache", &all).expect("a hosts file"));
     wait_until_slot_tables_agree(&mut nodes);
+
     assert!(nodes.iter().all(|node| node.cluster_id() == oldest));
     let logs: Vec<_> = nodes.iter().map(|node| node.log()).collect();
     assert_eq!(
@@ -75,6 +78,7 @@ fn cluster_that_is_only_a_seed_of_another_stays_apart_and_both_say_so() {
 #[test]
 fn nodes_of_srv_records_wait_for_the_expected_number() {
     let (Some(network), Some(dnsmasq)) = (network_or_skip(3), programs::find("dnsmasq")) else { return };
+
     let mut server = network.command(0, Path::new(&dnsmasq));
     server.args(["--keep-in-foreground", "--conf-file=", "--pid-file=", "--no-resolv", "--no-hosts", "--local=/test/"]);
     for machine in 0..3 {
@@ -84,10 +88,12 @@ fn nodes_of_srv_records_wait_for_the_expected_number() {
         network.write_etc_file(machine, "resolv.conf", &config).expect("a file");
     }
     let _server = KillOnDrop(server.spawn().expect("dnsmasq starts"));
+
     let start = |machine| start_on(&network, machine, "--join dnssrv+_cache._tcp --expect-nodes 3");
     let mut nodes = vec![start(0), start(1)];
     wait_for_log(&mut nodes[0], "waits for 1 more");
     assert!(nodes.iter().all(|node| node.cluster_id().is_none()));
+
     nodes.push(start(2));
     wait_until_slot_tables_agree(&mut nodes);
 }
@@ -104,12 +110,15 @@ fn merge_revives_no_key_that_a_former_member_has_deleted() {
         nodes[machine].wait_ready();
     }
     wait_until_slot_tables_agree(&mut nodes[1..]);
+
     fill(&mut nodes[0].connect_raw(), 0..100, 10);
     (0..100).for_each(|key| assert_eq!(nodes[1].connect_raw().query_text(&format!("DEL key:{key}")), "0"));
     let deleted = Instant::now();
     nodes[2].wait_until("has trimmed its change lists", |_| deleted.elapsed() > Duration::from_secs(8));
+
     nodes[2].terminate();
     assert!(nodes[2].wait().success());
+
     (0..2).for_each(|machine| network.set_hosts_entry(machine, "cache", &all).expect("a hosts file"));
     wait_until_slot_tables_agree(&mut nodes[..2]);
     assert_eq!(count_existing_keys(&nodes[0], 0..100), Some(0));

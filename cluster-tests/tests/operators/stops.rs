@@ -36,6 +36,7 @@ fn repeat_request_during(
             self.0.store(true, Relaxed);
         }
     }
+
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let client = scope.spawn(|| {
@@ -49,6 +50,7 @@ fn repeat_request_during(
             }
             (errors, slowest)
         });
+
         let stop = StopOnDrop(&is_over);
         act();
         drop(stop);
@@ -61,6 +63,7 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
     let Some(haproxy) = programs::find("haproxy") else { return };
     let mut cluster = ClusterProcess::start(3, &[]);
     fill(&mut cluster.nodes[0].connect_raw(), 0..1000, 10);
+
     let front = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));
     let mut config = format!(
         "listen cache\n bind {front}\n mode tcp\n timeout connect 1s\n timeout client 9s\n timeout server 9s\n \
@@ -71,10 +74,12 @@ fn rolling_restart_behind_haproxy_fails_no_request() {
         let admin = node.port() + ADMIN_OFFSET;
         config += &format!(" server n{admin} {addr} check port {admin} rise 1\n");
     }
+
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     fs::write(&file, config).expect("a writable file");
     let _proxy = KillOnDrop(Command::new(haproxy).arg("-f").arg(file.path()).spawn().expect("HAProxy starts"));
     cluster.nodes[0].wait_until("has a balancer", |_| TcpStream::connect(front).is_ok());
+
     let ask = || Wire::connect(front).try_query_line("SET other value").unwrap_or_else(|error| error.to_string());
     let (errors, _) = repeat_request_during(Duration::from_millis(400), ask, || {
         for at in 0..3 {
@@ -96,6 +101,7 @@ fn planned_stops_refuse_no_write_to_a_large_whole_database() {
     let mut wire = Wire::connect(entry);
     assert_eq!(wire.query_text("SELECT 8"), "OK");
     fill(&mut wire, 0..1_000_000, 10);
+
     let (errors, slowest) = repeat_request_during(
         Duration::from_millis(5),
         || wire.query_line("SET other value"),
@@ -110,6 +116,7 @@ fn planned_stops_refuse_no_write_to_a_large_whole_database() {
             }
         },
     );
+
     assert!(errors.is_empty() && slowest < Duration::from_secs(2), "{slowest:?}: {errors:?}");
     assert_eq!(wire.query_text("DBSIZE"), "1000001");
 }
@@ -119,20 +126,24 @@ fn calm_cluster_has_no_lag_and_no_problem_after_a_leave_and_a_death() {
     let mut cluster = ClusterProcess::start(5, &[]);
     fill(&mut cluster.nodes[0].connect_raw(), 0..10_000, 10);
     wait_until_slot_tables_agree(&mut cluster.nodes);
+
     cluster.nodes[4].terminate();
     assert!(cluster.nodes[4].wait().success());
     cluster.nodes[3].kill();
     wait_until_slot_tables_agree(&mut cluster.nodes[..3]);
+
     let dead = cluster.nodes[3].addr();
     let calm_since = Instant::now();
     let node = &mut cluster.nodes[0];
     assert_eq!(count_existing_keys(node, 0..10_000), Some(10_000), "a leave ends only when its replicas are replaced");
     assert!(run_doctor(node).1.contains("rondache forget"));
     assert_eq!(node.connect_raw().query_text(&format!("RONDACHE FORGET {dead}")), "1");
+
     node.wait_until("has been calm for a while", |_| calm_since.elapsed() > Duration::from_secs(4));
     let status = node.status();
     let mut lags = status["members"].as_array().into_iter().flatten().filter_map(|member| member["lag_ms"].as_u64());
     assert!(lags.all(|ms| ms < 2000), "{status}");
+
     let mut reports = BTreeSet::new();
     node.wait_until("has no problem", |node| {
         let (is_well, report) = run_doctor(node);

@@ -54,6 +54,7 @@ fn sources() -> Vec<Source> {
             }
         }
     }
+
     assert!(sources.len() > 100, "the sources are not where they are looked for");
     sources
 }
@@ -127,6 +128,7 @@ fn every_thread_of_a_node_has_a_meter_of_its_memory() {
             && !source.path.ends_with("tests.rs")
             && !exempt.iter().any(|prefix| source.path.starts_with(prefix))
     };
+
     let mut places = Vec::new();
     for source in sources().iter().filter(is_node) {
         let (code, _tests) = source.text.split_once("#[cfg(test)]\nmod tests {").unwrap_or((&source.text, ""));
@@ -164,6 +166,7 @@ fn gate_runs_the_tests_that_the_guarantees_name() {
     let guarantees = read("docs/guarantees.md");
     let gate = read(".ci/run");
     let (_, table) = guarantees.split_once("## The tests of").expect("a table of tests");
+
     let is_run = |name: &&str| {
         let before = sources.iter().find_map(|source| source.text.split_once(&format!("fn {name}()")));
         let attribute = before.and_then(|(before, _)| before.rsplit('\n').nth(1)).unwrap_or_default().trim();
@@ -187,6 +190,7 @@ fn runs_ignored_group(script: &str, attribute: &str) -> bool {
 fn script_runs_every_ignored_test() {
     let gate = read(".ci/run");
     let nightly = read(".ci/nightly");
+
     let mut places = Vec::new();
     for source in sources() {
         // Ignored tests of real clusters must run in `.ci/run`. Only those of `upgrade.rs`, which need a second
@@ -205,6 +209,7 @@ fn script_runs_every_ignored_test() {
             }
         }
     }
+
     assert_no_violations("ignored tests that no script runs: see CONTRIBUTING.md", &places);
 }
 
@@ -228,6 +233,7 @@ fn every_file_with_tests_is_a_module_of_its_parent() {
         let parent = ["mod.rs", "main.rs", "lib.rs"]
             .iter()
             .find_map(|file| fs::read_to_string(workspace_root().join(folder).join(file)).ok());
+
         let declares = |line: &str| line.ends_with(&format!("mod {name};")) && !line.contains("//");
         // Cargo itself discovers the test files in a folder that has no parent module.
         assert!(
@@ -247,6 +253,7 @@ fn crate_paths_in(module: &[String], code: &str) -> Vec<RustPath> {
     let spaced = code.join(" ").replace("::", " § ");
     let is_in_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     let spaced: String = spaced.chars().map(|c| if is_in_word(c) { c.to_string() } else { format!(" {c} ") }).collect();
+
     let mut tokens = spaced.split_whitespace().peekable();
     let mut paths = Vec::new();
     while let Some(first) = tokens.next() {
@@ -256,6 +263,7 @@ fn crate_paths_in(module: &[String], code: &str) -> Vec<RustPath> {
             "super" => module[..module.len() - 1].to_vec(),
             _ => continue,
         };
+
         // The length of the path at each open brace.
         let mut open = Vec::new();
         while let Some(token) = tokens.next_if(|token| !open.is_empty() || *token == "§") {
@@ -280,6 +288,7 @@ fn crate_paths_in(module: &[String], code: &str) -> Vec<RustPath> {
 fn import_graph(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
     let is_for_tests =
         |path: &str| ["tests", "testing", "harness", "simulation"].iter().any(|name| path.contains(name));
+
     let mut paths = BTreeMap::new();
     for source in sources().iter().filter(|source| !is_for_tests(&source.path)) {
         let Some(file) = source.path.strip_prefix(folder).and_then(|file| file.strip_suffix(".rs")) else { continue };
@@ -287,6 +296,7 @@ fn import_graph(folder: &str) -> BTreeMap<RustPath, BTreeSet<RustPath>> {
         let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         paths.insert(module.clone(), crate_paths_in(&module, code));
     }
+
     let module_of =
         |path: &RustPath| (1..=path.len()).rev().map(|len| path[..len].to_vec()).find(|to| paths.contains_key(to));
     let imports = paths.iter().map(|(module, paths)| {
@@ -306,11 +316,13 @@ fn assert_no_upward_imports(name: &str) {
     let rooms: Vec<&str> = list.map_while(|line| line.strip_prefix("    ")?.split('/').next()).collect();
     let depth =
         |module: &RustPath| rooms.iter().position(|room| *room == module[0]).expect("the guide lists each room");
+
     let mut imports = import_graph(&format!("server/crates/{name}/src/"));
     // The crate's root may import every layer.
     imports.retain(|module, _| module[0] != "lib");
     let pairs: Vec<_> = imports.iter().flat_map(|(from, all)| all.iter().map(move |to| (from, to))).collect();
     assert!(pairs.len() > 10, "only {} imports were found", pairs.len());
+
     let upwards = pairs.iter().filter(|(from, to)| depth(to) < depth(from));
     let places: Vec<String> = upwards.map(|(from, to)| format!("{} uses {}", from.join("::"), to.join("::"))).collect();
     assert_no_violations("imports from a higher room", &places);
@@ -332,6 +344,7 @@ fn circles_of_imports_have_few_files() {
             }
             (start, reached)
         };
+
         let reached: BTreeMap<&RustPath, BTreeSet<&RustPath>> = imports.keys().map(reached_from).collect();
         for (module, others) in &reached {
             let circle: Vec<_> = others.iter().filter(|other| reached[*other].contains(module)).collect();

@@ -89,6 +89,7 @@ async fn write_and_read_until_stopped(
     let mut step = 0;
     let mut pace = tokio::time::interval(CALL_INTERVAL);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     while !stop.load(Ordering::Relaxed) {
         pace.tick().await;
         let key = format!("{task}:{}", step % KEYS);
@@ -98,6 +99,7 @@ async fn write_and_read_until_stopped(
         } else {
             client.get::<Option<u32>>(&key).await.map(drop)
         };
+
         seen.slowest = seen.slowest.max(begun.elapsed());
         seen.calls += 1;
         seen.errors.extend(outcome.err());

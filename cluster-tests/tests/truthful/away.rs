@@ -85,6 +85,7 @@ fn deletions_of_a_node_that_is_cut_off_again_and_again_stay() {
         machines.heal(1);
         wait_for_live_members(&mut machines.nodes[0], 3);
     }
+
     wait_until_slot_tables_agree(&mut machines.nodes);
     let node = &machines.nodes[2];
     assert_eq!(
@@ -111,6 +112,7 @@ fn partition_costs_no_key_under_majority() {
     let Some(mut machines) = Machines::start(5, &["--partition-policy", "majority", "--write-acks", "1"]) else {
         return;
     };
+
     machines.partition_off_first_machines(2);
     assert!(
         machines.nodes[0]
@@ -119,6 +121,7 @@ fn partition_costs_no_key_under_majority() {
             .contains("--force")
     );
     machines.nodes[4].wait_until("says that slots wait", |node| node.log().contains("slots wait for dead members"));
+
     machines.heal(2);
     wait_until_slot_tables_agree(&mut machines.nodes);
     assert_eq!(count_keys_with_value(&machines.nodes[0], 0..3_000, "old"), 3_000);
@@ -188,13 +191,16 @@ fn node_that_is_restarted_behind_a_rejecting_firewall_deletes_no_key() {
     let Some(mut machines) = Machines::start(3, &[]) else { return };
     let network = &machines.network;
     let node = &mut machines.nodes[0];
+
     let rules = "nft add table inet wall; add chain inet wall out { type filter hook output priority 0; }; \
         add rule inet wall out tcp dport 16379 reject with tcp reset; \
         add rule inet wall out tcp sport 16379 tcp flags & rst == 0 drop; add rule inet wall out udp dport 16379 drop";
     network.run(0, rules).expect("a firewall");
     wait_for_live_members(node, 1);
+
     node.terminate();
     assert!(node.wait().success() && node.log().contains("is saved"), "{}", node.log_tail());
+
     network.run(0, "nft delete table inet wall").expect("no firewall");
     machines::start_again(network, 0, node, &[]);
     machines.nodes.iter_mut().for_each(|node| node.wait_settled(3));
@@ -205,6 +211,7 @@ fn node_that_is_restarted_behind_a_rejecting_firewall_deletes_no_key() {
 #[test]
 fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
     let Some(mut machines) = Machines::start(3, &["--write-acks", "1"]) else { return };
+
     let mut consumers: Vec<Wire> = (0..30).map(|_| machines.nodes[0].connect_raw()).collect();
     (0..).zip(&mut consumers).for_each(|(queue, wire)| wire.send_all(&[&format!("BLPOP queue:{queue} 8")]));
     let blocked = |node: &NodeProcess| {
@@ -212,9 +219,11 @@ fn element_for_a_consumer_behind_a_broken_link_is_delivered_or_still_there() {
         info.lines().find_map(|line| line.strip_prefix("blocked_clients:")?.trim().parse::<usize>().ok())
     };
     machines.nodes[1].wait_until("has blocked commands", |node| blocked(node) > Some(0));
+
     machines.network.cut_link(0, 1).expect("a cut");
     let mut producer = machines.nodes[2].connect_raw();
     (0..30).for_each(|queue| assert_eq!(producer.query_text(&format!("RPUSH queue:{queue} job")), "1"));
+
     for (queue, consumer) in (0..).zip(&mut consumers) {
         let reply = consumer.reply().expect("a reply");
         let is_told =
@@ -252,6 +261,7 @@ fn cache_that_was_filled_during_a_partition_is_invalidated() {
 fn fill_whole_database_and_freeze_each_node(arguments: &[&str], keys: usize, value: &str) -> (Duration, usize) {
     let mut cluster = ClusterProcess::start(3, &[arguments, &["--write-acks", "1"]].concat());
     wait_until_slot_tables_agree(&mut cluster.nodes);
+
     let selected = |node: &NodeProcess| {
         let mut wire = node.connect_raw();
         assert_eq!(wire.query_text("SELECT 8"), "OK");
@@ -263,6 +273,7 @@ fn fill_whole_database_and_freeze_each_node(arguments: &[&str], keys: usize, val
         let reply = wire.query(&Vec::from_iter(["MSET".to_owned()].into_iter().chain(pairs))).expect("a reply");
         assert_eq!(reply.as_error(), None);
     }
+
     let mut longest = Duration::ZERO;
     for frozen in 0..3 {
         let other = (frozen + 1) % 3;
@@ -270,12 +281,14 @@ fn fill_whole_database_and_freeze_each_node(arguments: &[&str], keys: usize, val
         cluster.nodes[frozen].freeze();
         wait_for_live_members(&mut cluster.nodes[other], 2);
         cluster.nodes[other].wait_until("has run alone for a while", |_| began.elapsed() >= Duration::from_secs(3));
+
         cluster.nodes[frozen].thaw();
         let thawed = Instant::now();
         cluster.nodes[other].wait_until("takes a write", |node| selected(node).query_text("SET key:0 again") == "OK");
         longest = longest.max(thawed.elapsed());
         wait_until_slot_tables_agree(&mut cluster.nodes);
     }
+
     (longest, selected(&cluster.nodes[0]).query_text("DBSIZE").parse().expect("a number"))
 }
 

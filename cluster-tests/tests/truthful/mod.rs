@@ -48,13 +48,16 @@ fn freeze_one_and_kill_the_other(between: impl FnOnce(&mut [NodeProcess])) -> (u
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
     run_on_keys(stayed, "MSET", 0..3_000, Some("old"));
+
     frozen.freeze();
     wait_for_live_members(stayed, 1);
     run_on_keys(stayed, "DEL", 0..1_000, None);
     run_on_keys(stayed, "MSET", 1_000..2_000, Some("new"));
+
     frozen.thaw();
     between(&mut cluster.nodes);
     cluster.nodes[0].kill();
+
     let frozen = &mut cluster.nodes[1];
     wait_for_live_members(frozen, 1);
     (count_keys_with_value(frozen, 0..2_000, "old"), count_keys_with_value(frozen, 1_000..2_000, "new"))
@@ -94,9 +97,11 @@ fn replica_that_was_dropped_in_a_freeze_within_the_suspicion_timeout_serves_no_o
     run_on_keys(owner, "MSET", 0..100, Some("old"));
     let mut direct = Wire::connect(owner.redirect_addr());
     let key = (0..100).find(|key| direct.query_text(&format!("GET key:{key}")) == "old").expect("an own key");
+
     frozen.freeze();
     owner.wait_until("has dropped the replica", |node| node.log().contains("fell too far behind"));
     run_on_keys(owner, "DEL", key..key + 1, None);
+
     owner.kill();
     frozen.thaw();
     wait_for_live_members(frozen, 1);
@@ -125,11 +130,13 @@ fn slots_of_dead_members_wait_under_majority_until_these_are_forgotten() {
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let dead = cluster.nodes[2].addr();
     assert!(cluster.nodes[0].connect_raw().query_text(&format!("RONDACHE FORGET {dead}")).contains("is alive"));
+
     cluster.nodes[2].kill();
     let node = &mut cluster.nodes[0];
     wait_for_live_members(node, 2);
     let keys: Vec<String> = (0..50).map(|key| format!("key:{key}")).collect();
     assert!(node.connect_raw().query_text(&format!("EXISTS {}", keys.join(" "))).starts_with("TRYAGAIN"));
+
     assert_eq!(node.connect_raw().query_text(&format!("RONDACHE FORGET {dead}")), "1");
     node.wait_until("serves all slots", |node| {
         node.connect_raw().query_text(&format!("DEL {}", keys.join(" "))) == "0"
@@ -140,15 +147,18 @@ fn slots_of_dead_members_wait_under_majority_until_these_are_forgotten() {
 fn forgotten_members_do_not_count_for_the_quorum_after_a_restart() {
     let mut cluster = ClusterProcess::start(3, &["--partition-policy", "majority", "--forget-after", "1s"]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
+
     cluster.nodes[2].kill();
     let member_count = |node: &NodeProcess| node.status()["members"].as_array().map_or(0, Vec::len);
     for node in &mut cluster.nodes[..2] {
         node.wait_until("has forgotten the third", |node| member_count(node) == 2);
     }
+
     cluster.nodes[1].terminate();
     cluster.nodes[1].wait();
     cluster.nodes[0].terminate();
     cluster.nodes[0].wait();
+
     cluster.restart(0);
     cluster.nodes[0].wait_ready();
     cluster.nodes[0].connect_raw().assert_reply("SET key value", "+OK|");
@@ -159,9 +169,11 @@ fn user_is_not_edited_without_a_quorum_and_later_changes_reach_a_node_that_was_a
     let mut cluster = ClusterProcess::start(2, &CLUSTER_SECRET_ARGS);
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
+
     let library = "#!lua name=late\nredis.register_function('late', function() return 7 end)";
     assert_eq!(frozen.connect_raw().query_text("ACL SETUSER app on >word +@all"), "OK");
     stayed.wait_until("has the user", |node| node.connect_raw().query_text("AUTH app word") == "OK");
+
     frozen.freeze();
     wait_for_live_members(stayed, 1);
     assert!(stayed.connect_raw().query_text("ACL SETUSER app >other").starts_with("CLUSTERDOWN"));
@@ -172,6 +184,7 @@ fn user_is_not_edited_without_a_quorum_and_later_changes_reach_a_node_that_was_a
             .query(&["FUNCTION", "LOAD", "REPLACE", library])
             .is_some_and(|reply| reply.as_error().is_none())
     });
+
     frozen.thaw();
     frozen.wait_until("has the library", |node| node.connect_raw().query_text("FCALL late 0") == "7");
     assert!(frozen.connect_raw().query_text("AUTH app word").starts_with("WRONGPASS"));
@@ -186,16 +199,19 @@ fn rolling_restart_with_a_new_password_replaces_the_old_one() {
     let accepts = |node: &NodeProcess, password: &str| {
         node.connect_raw().try_query_line(&format!("AUTH {password}")).is_ok_and(|reply| reply.starts_with("+OK"))
     };
+
     let first = NodeProcess::start(&with("old"));
     let join = vec!["--join".to_owned(), first.addr().to_string()];
     let mut nodes = [first, NodeProcess::start(&[with("old"), join].concat())];
     nodes.iter_mut().for_each(NodeProcess::wait_ready);
+
     nodes[1].kill();
     let join = vec!["--join".to_owned(), nodes[0].addr().to_string()];
     nodes[1].start_again(&[with("new"), join].concat());
     nodes[1].wait_ready();
     let accepted = nodes.each_ref().map(|node| ["old", "new"].map(|password| accepts(node, password)));
     assert_eq!(accepted, [[true, false], [true, true]], "{}\n{}", nodes[0].log_tail(), nodes[1].log_tail());
+
     nodes[0].kill();
     let join = vec!["--join".to_owned(), nodes[1].addr().to_string()];
     nodes[0].start_again(&[with("new"), join].concat());
@@ -210,6 +226,7 @@ fn node_that_was_frozen_keeps_only_the_whole_database_of_a_slot() {
     let mut cluster = ClusterProcess::start(2, &[]);
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen] = &mut cluster.nodes[..] else { unreachable!() };
+
     let beside = |db| {
         (0..u32::MAX)
             .map(|key| key.to_string())
@@ -221,12 +238,15 @@ fn node_that_was_frozen_keeps_only_the_whole_database_of_a_slot() {
             .connect_raw()
             .assert_reply(&format!("SET {key} old|SELECT {db}|RPUSH jobs a|WAIT 1 0"), "+OK|+OK|:1|:1|");
     }
+
     frozen.freeze();
     wait_for_live_members(stayed, 1);
     assert_eq!(stayed.connect_raw().query_text(&format!("DEL {}", keys.join(" "))), "8");
+
     stayed.kill();
     frozen.thaw();
     wait_for_live_members(frozen, 1);
+
     for (db, key) in (8..).zip(&keys) {
         frozen.connect_raw().assert_reply(&format!("EXISTS {key}|SELECT {db}|LLEN jobs"), ":0|+OK|:1|");
     }
@@ -243,20 +263,25 @@ fn user_and_library_stay_deleted_when_a_node_returns_after_many_more_deletions()
         let code = format!("#!lua name={name}\nredis.register_function('{name}', function() return 7 end)");
         assert_eq!(wire.query(&["FUNCTION", "LOAD", &code]).expect("a reply").as_error(), None);
     };
+
     load(&mut wire, "app");
     wire.assert_reply("ACL SETUSER app on >word +@all", "+OK|");
     cluster.nodes[1].wait_until("has the user", |node| node.connect_raw().query_text("AUTH app word") == "OK");
+
     cluster.nodes[1].terminate();
     cluster.nodes[1].wait();
     cluster.wait_settled(1);
+
     wire.assert_reply("ACL DELUSER app|FUNCTION DELETE app", ":1|+OK|");
     for name in (0..1_100).map(|number| format!("n{number}")) {
         load(&mut wire, &name);
         wire.assert_reply(&format!("ACL SETUSER {name}|ACL DELUSER {name}|FUNCTION DELETE {name}"), "+OK|:1|+OK|");
     }
+
     let file = cluster.nodes[0].cluster_file().with_extension("catalog");
     let is_compacted = |_: &NodeProcess| std::fs::read_to_string(&file).is_ok_and(|text| !text.contains("\"n1\""));
     cluster.nodes[0].wait_until("has dropped the first tombstones", is_compacted);
+
     cluster.restart(1);
     cluster.wait_settled(2);
     for mut wire in cluster.nodes.iter().map(NodeProcess::connect_raw) {
@@ -271,6 +296,7 @@ fn logins_are_as_configured_after_each_rolling_restart() {
     let password = ["--requirepass", "word"];
     let users = ["--user", "default off", "--user", "app on >word +@all"];
     let logins = ["PING", "AUTH word", "AUTH app word"];
+
     for (flags, works) in [(&password[..], 1), (&users, 2), (&password, 1), (&[], 0)] {
         for at in 0..2 {
             let seed = nodes.nodes[1 - at].addr().to_string();
@@ -282,6 +308,7 @@ fn logins_are_as_configured_after_each_rolling_restart() {
             ));
             node.wait_ready();
         }
+
         for node in &mut nodes.nodes {
             let accepts = |node: &NodeProcess, at: usize| {
                 node.connect_raw().try_query_line(logins[at]).is_ok_and(|reply| reply.starts_with('+'))
@@ -311,8 +338,10 @@ fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen @ ..] = &mut cluster.nodes[..] else { unreachable!() };
     run_on_keys(stayed, "MSET", 0..1_000, Some("old"));
+
     frozen.iter().for_each(NodeProcess::freeze);
     wait_for_live_members(stayed, 1);
+
     // Avoid keys that share a slot with a whole database: such a slot stays unavailable until its owner or a replica
     // returns.
     let is_spread = |key: &u32| {
@@ -322,6 +351,7 @@ fn nodes_that_were_frozen_together_do_not_vouch_for_each_other() {
     };
     let keys = 0..(0..1_000).take_while(is_spread).count() as u32;
     assert_ne!(run_on_keys(stayed, "DEL", keys.clone(), None), Value::Integer(0));
+
     stayed.kill();
     frozen.iter().for_each(NodeProcess::thaw);
     frozen
@@ -336,6 +366,7 @@ fn frozen_quorum_does_not_undo_the_last_deletions_of_the_third_node() {
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let [stayed, frozen @ ..] = &mut cluster.nodes[..] else { unreachable!() };
     run_on_keys(stayed, "MSET", 0..100, Some("old"));
+
     frozen.iter().for_each(NodeProcess::freeze);
     // With a connection for each key, those of the frozen nodes hold up no other.
     let deleted: Vec<u32> = std::thread::scope(|scope| {
@@ -346,6 +377,7 @@ fn frozen_quorum_does_not_undo_the_last_deletions_of_the_third_node() {
         Vec::from_iter((0..100).map(delete)).into_iter().filter_map(|it| it.join().expect("a reply")).collect()
     });
     assert!(!deleted.is_empty());
+
     stayed.kill();
     frozen.iter().for_each(NodeProcess::thaw);
     cluster.restart(0);
@@ -374,16 +406,20 @@ fn slots_that_wait_for_a_proof_are_not_saved_at_a_stop() {
     wait_until_slot_tables_agree(&mut cluster.nodes);
     let [frozen, others @ ..] = &mut cluster.nodes[..] else { unreachable!() };
     run_on_keys(frozen, "MSET", 0..1_000, Some("old"));
+
     frozen.freeze();
     others.iter_mut().for_each(|node| wait_for_live_members(node, 2));
     run_on_keys(&others[0], "DEL", 0..1_000, None);
+
     // Freeze both nodes before killing them, so that neither records that it has lost its quorum.
     others.iter().for_each(NodeProcess::freeze);
     others.iter_mut().for_each(NodeProcess::kill);
+
     frozen.thaw();
     wait_for_live_members(frozen, 1);
     frozen.terminate();
     frozen.wait();
+
     (0..3).for_each(|at| cluster.restart(at));
     wait_until_slot_tables_agree(&mut cluster.nodes);
     assert_eq!(count_keys_with_value(&cluster.nodes[0], 0..1_000, "old"), 0);
@@ -395,11 +431,13 @@ fn slots_wait_for_the_last_of_three_frozen_nodes() {
         let mut cluster = ClusterProcess::start(3, &["--partition-policy", policy]);
         wait_until_slot_tables_agree(&mut cluster.nodes);
         run_on_keys(&cluster.nodes[0], "MSET", 0..1_000, Some("old"));
+
         let last = cluster.nodes.pop().expect("three nodes");
         last.freeze();
         cluster.freeze_for(std::time::Duration::from_secs(4));
         let awaited = if policy == "majority" { "slots wait for other members" } else { "has checked its slots" };
         cluster.nodes[0].wait_until("has missed the last node", |node| node.log().contains(awaited));
+
         last.thaw();
         cluster.nodes.push(last);
         cluster.nodes.iter_mut().for_each(|node| wait_for_live_members(node, 3));

@@ -95,6 +95,7 @@ impl Database {
             ),
             Page::Library(customer) => ("id IN (SELECT course FROM purchases WHERE customer = $1)", customer),
         };
+
         self.reads.fetch_add(1, Relaxed);
         let select =
             format!("SELECT id, title, price, students FROM pg_sleep(0.05), courses WHERE {condition} ORDER BY id");

@@ -52,6 +52,7 @@ impl Nodes {
             let node = command.arg("--dir").arg(self.dir.path()).stdout(Stdio::null()).kill_on_drop(true).spawn();
             self.running.push(node.map_err(|error| format!("{}: {error}", self.program.display()))?);
         }
+
         let client = self.client()?;
         let began = Instant::now();
         let wanted = [format!("cluster_members_alive:{NODES}"), "cluster_settled:1".to_owned()];

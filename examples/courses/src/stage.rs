@@ -90,6 +90,7 @@ impl Stage {
             requests: 0.into(),
             record: Mutex::default(),
         });
+
         stage.read_all_pages().await?;
         tokio::spawn(stage.clone().send_visitors(rate));
         tokio::spawn(stage.clone().take_samples());
@@ -124,6 +125,7 @@ impl Stage {
         let mut nodes = self.nodes.try_lock().map_err(|_| "another incident is under way")?;
         self.update_stats(|figures| figures.incident = Some(incident));
         self.record.lock().since_incident = TrafficStats::default();
+
         match incident {
             Incident::ShieldOn | Incident::ShieldOff => {
                 // Flush first: the two modes use different keys, and purchases have invalidated only those of the
@@ -144,6 +146,7 @@ impl Stage {
                 sold?;
             }
         }
+
         sleep(Duration::from_secs(1)).await;
         self.read_all_pages().await?;
         self.collect_database_stats();
@@ -180,6 +183,7 @@ impl Stage {
         let room = Arc::new(Semaphore::new(VISITORS_MAX));
         loop {
             arrivals.tick().await;
+
             // A few courses get most of the visits.
             let id = 1 + (fastrand::f64().powi(4) * f64::from(COURSE_COUNT)) as i32;
             let page = match fastrand::u8(..3) {
@@ -188,6 +192,7 @@ impl Stage {
                 1 => Page::Course(id),
                 _ => Page::Recommendations(id),
             };
+
             let stage = self.clone();
             let place = room.clone().try_acquire_owned();
             tokio::spawn(async move {

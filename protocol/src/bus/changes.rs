@@ -177,6 +177,7 @@ impl ChangeList {
             let age_ms = ages.entry((change.db, hash)).or_insert(change.age_ms);
             *age_ms = change.age_ms.min(*age_ms);
         };
+
         loser
             .changes_missing_from(self)
             .filter(|change| change.kind.outdates_earlier_value())
@@ -187,6 +188,7 @@ impl ChangeList {
                 matches!((change.kind, change.hash), (Kind::Absent | Kind::Replace, _) | (Kind::Flush, FULL_FLUSH_HASH))
             })
             .for_each(|change| note(&mut outdated.of_any_type, change));
+
         self.changes_missing_from(loser)
             .filter(|change| change.kind == Kind::Replace)
             .for_each(|change| note(&mut outdated.mine, change));

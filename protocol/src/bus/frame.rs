@@ -148,6 +148,7 @@ pub fn finish(out: &mut Vec<u8>, begun: UnfinishedFrame, len_max: usize) -> Resu
         out.truncate(start - HEADER_LEN);
         return Err(FrameError::TooLong { len, len_max });
     };
+
     let sum = checksum(kind, flags, &out[start..]);
     let header = &mut out[start - HEADER_LEN..start];
     header[..4].copy_from_slice(&len_word.to_le_bytes());
@@ -200,6 +201,7 @@ mod tests {
             for (kind, flags, payload) in &frames {
                 encode(&mut wire, *kind, *flags, payload, LEN_MAX).expect("a short frame");
             }
+
             let mut buf = Vec::new();
             let mut got = Vec::new();
             for bytes in wire.chunks(chunk) {
@@ -209,6 +211,7 @@ mod tests {
                     buf.drain(..used);
                 }
             }
+
             prop_assert!(buf.is_empty());
             prop_assert_eq!(got, frames);
         }

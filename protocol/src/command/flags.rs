@@ -190,6 +190,7 @@ impl AclCategories {
             (Flags::PUBSUB, Self::PUBSUB),
             (Flags::BLOCKING, Self::BLOCKING),
         ];
+
         let mut categories = if flags.contains(Flags::FAST) { Self::FAST } else { Self::SLOW };
         let mut index = 0;
         while index < implied.len() {

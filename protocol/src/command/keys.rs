@@ -230,6 +230,7 @@ pub fn for_each_key<'a>(
             None => Ok(()),
         };
     }
+
     match spec.finder {
         // SUNSUBSCRIBE without arguments, or a command without keys.
         KeyFinder::Specs if argc < 2 => Ok(()),
@@ -290,6 +291,7 @@ fn visit_keys_of_spec<'a>(
         },
         BeginSearch::Unknown => return Ok(()),
     };
+
     let relative = |offset: i16| begin.checked_add_signed(isize::from(offset)).ok_or(KeysError);
     let (first, end, step) = match spec.find {
         FindKeys::Range { last, step, limit } => {
@@ -306,6 +308,7 @@ fn visit_keys_of_spec<'a>(
             if last < begin || last >= argc {
                 return Err(KeysError);
             }
+
             let span = last - begin + 1;
             let span = if limit > 1 { span / usize::from(limit.unsigned_abs()) } else { span };
             (begin, begin + span, step)
@@ -320,6 +323,7 @@ fn visit_keys_of_spec<'a>(
         }
         FindKeys::Unknown => return Ok(()),
     };
+
     for index in (first..end).step_by(usize::from(step.unsigned_abs()).max(1)) {
         visit(KeyArgument { index, access: spec.access });
     }

@@ -69,10 +69,12 @@ const fn build_lookup_table(commands: &[CommandSpec]) -> [Bucket; BUCKET_COUNT] 
     let vacant = Fingerprint { head: 0, tail: 0, len: 0 };
     let mut table =
         [const { Bucket { fingerprint: Fingerprint { head: 0, tail: 0, len: 0 }, index: VACANT } }; BUCKET_COUNT];
+
     let mut index = 0;
     while index < commands.len() {
         let fingerprint = Fingerprint::of(commands[index].name.as_bytes());
         assert!(fingerprint.len > vacant.len, "a command without a name");
+
         let mut place = fingerprint.bucket_index();
         while table[place].index != VACANT {
             place = (place + 1) % BUCKET_COUNT;

@@ -185,6 +185,7 @@ impl CommandSpec {
         if movable {
             self.flags = self.flags.union(Flags::MOVABLEKEYS);
         }
+
         if let [first, others @ ..] = keys {
             let (position, single) = match (first.begin, first.find) {
                 (BeginSearch::Index(at), FindKeys::Range { last, .. }) => (at, last == 0),
@@ -397,6 +398,7 @@ const fn legacy_keys(keys: &[KeySpec]) -> (LegacyKeys, bool) {
         let last = if *last >= 0 { *at + *last } else { *last };
         return (LegacyKeys { first: *at, last, step: *step }, false);
     }
+
     let mut range = LegacyKeys { first: 0, last: 0, step: 0 };
     let mut movable = false;
     let mut index = 0;

@@ -36,6 +36,7 @@ fn entries_are_complete_and_consistent() {
         assert!(command.summary.ends_with('.') && !command.complexity.is_empty(), "{name} lacks documentation");
         assert!(command.since.split('.').count() == 3, "{name}");
         assert!(command.arity != 0, "{name}");
+
         let least = command.arity.abs();
         assert!(
             command.first_key < least || command.arity == -1 || command.flags.contains(Flags::NO_MANDATORY_KEYS),
@@ -48,6 +49,7 @@ fn entries_are_complete_and_consistent() {
             command.acl.contains(AclCategories::SLOW),
             "{name} is both fast and slow, or neither"
         );
+
         if command.flags.contains(Flags::WRITE) && command.keys.is_empty() {
             let writes = Flags::WHOLE_KEYSPACE | Flags::CONTAINS_WRITES;
             assert!(command.flags.intersects(writes), "{name} writes nothing");
@@ -105,6 +107,7 @@ fn lookup_refuses_similar_names() {
     ] {
         assert_eq!(lookup(name.as_bytes()), None, "{name:?}");
     }
+
     for command in all() {
         for at in 0..command.name.len() {
             let mut bytes = command.name.as_bytes().to_vec();
@@ -266,6 +269,7 @@ fn legacy_key_ranges_equal_the_result_of_keys_of() {
         "pfmerge d",
         "blpop a b 0",
     ];
+
     for line in lines {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let spec = spec_named(line.split(' ').next().unwrap_or_default());
@@ -274,6 +278,7 @@ fn legacy_key_ranges_equal_the_result_of_keys_of() {
         let plain: Vec<usize> = spec.legacy_keys.indexes(words.len()).collect();
         assert_eq!(plain, walked.iter().map(|key| key.index).collect::<Vec<_>>(), "{line}");
     }
+
     for name in ["sort", "zunionstore", "set", "ping"] {
         assert!(!spec_named(name).has_fixed_key_positions(), "{name}");
     }
@@ -286,12 +291,14 @@ fn calls_with_conditions_are_not_idempotent() {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         spec_named(line.split(' ').next().unwrap_or_default()).is_idempotent_call(words.len(), |index| words[index])
     };
+
     for line in ["get k", "set k v", "set k v ex 10", "del k", "expire k 10", "mget nx xx", "zadd k 1 m"] {
         assert!(idempotent(line), "{line}");
     }
     for line in ["incr k", "set k v NX", "set k v get", "expire k 10 gt", "zadd k incr 1 m", "lpush k v", "setnx k v"] {
         assert!(!idempotent(line), "{line}");
     }
+
     // The destination is also a source, so a second run has another result.
     for line in ["sdiffstore d a d", "zdiffstore d 2 a d", "zunionstore d 2 a d", "bitop xor d a d"] {
         assert!(!idempotent(line), "{line}");

@@ -40,11 +40,13 @@ impl ReplyReader {
         if held > 0 {
             self.partial.extend_from_slice(bytes);
         }
+
         let Decoded { consumed, value } = self.decoder.decode(if held > 0 { &self.partial } else { bytes })?;
         if value.is_some() {
             self.partial.clear();
             return Ok(Decoded { consumed: consumed - held, value });
         }
+
         if held > 0 {
             self.partial.drain(..consumed);
         } else {

@@ -91,6 +91,7 @@ fn push_shortest_digits(value: f64, text: &mut DoubleText) {
     let count = digits.len() as i32;
     // The number is `digits × 10^scale`.
     let scale = exponent - (count - 1);
+
     if scale >= 0 && exponent.abs() < count + 7 {
         text.push(digits);
         text.push_zeros(scale);

@@ -14,6 +14,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
+
     let mut magnitude: u64 = 0;
     for &byte in digits {
         let digit = byte.wrapping_sub(b'0');
@@ -23,6 +24,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
         // This cannot overflow: there are at most 19 digits, and a u64 holds 10^19.
         magnitude = magnitude * 10 + u64::from(digit);
     }
+
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 

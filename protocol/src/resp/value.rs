@@ -151,10 +151,12 @@ pub fn split_first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
         let line = replies.get(at..)?;
         let line_len = line.windows(2).position(|pair| pair == b"\r\n")? + 2;
         at += line_len;
+
         let kind = *line.first()?;
         if !b"$=!*~>%|".contains(&kind) {
             continue;
         }
+
         // A negative length means null.
         let len: i64 = std::str::from_utf8(line.get(1..line_len - 2)?).ok()?.parse().ok()?;
         let Ok(len) = usize::try_from(len) else { continue };
@@ -166,6 +168,7 @@ pub fn split_first_reply(replies: &[u8]) -> Option<(&[u8], &[u8])> {
             _ => missing = missing.checked_add(len)?,
         }
     }
+
     replies.split_at_checked(at)
 }
 
@@ -185,6 +188,7 @@ mod tests {
             b"*-1\r\n",
             b"_\r\n",
         ];
+
         for reply in replies {
             assert_eq!(
                 split_first_reply(&[reply, b":7\r\n"].concat()),
@@ -196,6 +200,7 @@ mod tests {
                 assert_eq!(split_first_reply(&reply[..cut]), None, "{}", reply[..cut].escape_ascii());
             }
         }
+
         assert_eq!(split_first_reply(b"*9223372036854775807\r\n:1\r\n"), None);
     }
 }

@@ -433,6 +433,7 @@ mod tests {
             (|w| w.array(0), "*0|"),
             (|w| w.array(99), "*99|"),
         ];
+
         for (reply, text) in cases {
             assert_eq!(encode_in_both_versions(reply), (text.to_owned(), text.to_owned()));
         }
@@ -456,6 +457,7 @@ mod tests {
             (|w| w.verbatim(*b"txt", b"hi"), "$2|hi|", "=6|txt:hi|"),
             (|w| w.blob_error(b"ERR a\r\nb"), "-ERR a  b|", "!8|ERR a|b|"),
         ];
+
         for (reply, resp2, resp3) in cases {
             assert_eq!(encode_in_both_versions(reply), (resp2.to_owned(), resp3.to_owned()));
         }
@@ -474,6 +476,7 @@ mod tests {
             w.end_array(empty, 0);
             w.end_set(outer, 2);
         });
+
         assert_eq!(resp2, "+OK|*2|*2|:1|:2|*0|");
         assert_eq!(resp3, "+OK|~2|%1|:1|:2|*0|");
     }

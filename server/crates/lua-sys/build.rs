@@ -23,12 +23,14 @@ fn main() -> Result<()> {
             .try_build(lua_src::Lua51)?;
         return Ok(());
     }
+
     let sources = out.join("sources");
     fs::create_dir_all(&sources)?;
     for file in files_in(&find_lua_source_dir(&out)?)?.into_iter().chain(files_in(Path::new("c"))?) {
         fs::write(sources.join(file.file_name().ok_or("a file has a name")?), fs::read(&file)?)?;
     }
     apply_patch(&fs::read_to_string("c/lua.patch")?, &sources)?;
+
     let c_files = files_in(&sources)?.into_iter().filter(|file| file.extension().is_some_and(|end| end == "c"));
     let mut build = cc::Build::new();
     // mlua calls Lua without depending on this crate. Link the whole archive: otherwise GNU ld drops the symbols that

@@ -17,6 +17,7 @@ fn frame_of(flags: u8, requests: &[u8]) -> Vec<u8> {
         client: u64::from(is_set(5)),
         ..RequestOptions::default()
     };
+
     let mut payload = Vec::new();
     let mut encoder = ForwardEncoder::begin(&mut payload, 1, 1);
     encoder.push_request(&mut payload, request_options, 1, requests);

@@ -39,6 +39,7 @@ fn run_tampered_handshake(victim: u8, changes: &[u8]) -> Result<bool, HelloError
         is_intact &= received == sent;
         received
     };
+
     let (accepter, greeting) = Accepter::start(local(2))?;
     let (asking, hello) = dialer().on_frame(frame_of(&carry(0, greeting)))?;
     let (_, answer, _) = accepter.on_frame(frame_of(&carry(1, hello)))?.admit()?;

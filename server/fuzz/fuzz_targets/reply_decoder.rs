@@ -15,6 +15,7 @@ fn decode(stream: &[u8], piece_len: usize, limits: ReplyLimits) -> (Vec<Value>, 
     let mut decoder = ReplyDecoder::new(limits);
     let mut buf = Vec::new();
     let mut values = Vec::new();
+
     for piece in stream.chunks(piece_len.max(1)) {
         buf.extend_from_slice(piece);
         loop {

@@ -14,6 +14,7 @@ fn parse(stream: &[u8], piece_len: usize) -> Outcome {
     let mut buf = Vec::new();
     let mut args = Vec::new();
     let mut requests = Vec::new();
+
     for piece in stream.chunks(piece_len.max(1)) {
         buf.extend_from_slice(piece);
         let mut from = 0;
@@ -34,6 +35,7 @@ fn parse(stream: &[u8], piece_len: usize) -> Outcome {
                 Ok(ParseStep::Incomplete) => break,
                 Err(error) => return (requests, Some(error)),
             };
+
             assert!(behind > from && behind <= buf.len(), "no progress");
             from = behind;
         }

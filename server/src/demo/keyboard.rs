@@ -24,12 +24,14 @@ impl Keyboard {
         if input.is_terminal() && tcgetpgrp(&input).ok() != Some(getpgrp()) {
             return Self(None);
         }
+
         let before = tcgetattr(&input).ok();
         if let Some(mut modes) = before.clone() {
             modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
             // If this fails, the user has to press Enter after each key.
             let _ = tcsetattr(&input, OptionalActions::Now, &modes);
         }
+
         thread::spawn(move || {
             let mut bytes = [0; 64];
             while let Ok(len @ 1..) = input.lock().read(&mut bytes) {

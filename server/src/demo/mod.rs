@@ -50,9 +50,11 @@ pub(crate) fn run(demo: DemoOptions, keys: SyncSender<u8>, pressed: &Receiver<u8
     let mut stage = DemoCluster { first_port: demo.port, nodes: Vec::new() };
     (0..demo.nodes).try_for_each(|_| stage.add_node().map(drop))?;
     stage.wait_until_settled()?;
+
     let _keyboard = Keyboard::listen(keys);
     print_line(stage.welcome_text());
     print_line(MENU);
+
     for (take, key) in pressed.iter().map(|key| key.to_ascii_lowercase()).take_while(|key| *key != QUIT_KEY).enumerate()
     {
         stage.nodes.retain(|running| !running.node().shutdown.is_cancelled());
@@ -111,6 +113,7 @@ impl DemoCluster {
             (format!("http://127.0.0.1:{}/", first + 2000), "the console, for a browser"),
             (format!("curl http://127.0.0.1:{}/metrics", first + 2000), "what Prometheus reads"),
         ];
+
         let width = lines.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
         let lines = lines.map(|(command, about)| format!("\n  {command:<width$}   # {about}")).concat();
         let ports: Vec<String> = ports.iter().map(u16::to_string).collect();

@@ -106,6 +106,7 @@ impl DemoCluster {
         let start = &Barrier::new(STAMPEDE_CLIENTS);
         let clients: Vec<Client> =
             self.ports().into_iter().cycle().take(STAMPEDE_CLIENTS).map(connect).collect::<Result<_, _>>()?;
+
         let visit = |mut client: Client| {
             start.wait();
             let began = Instant::now();
@@ -114,10 +115,12 @@ impl DemoCluster {
             }
             Ok::<_, ClientError>(began.elapsed())
         };
+
         let waits: Vec<Duration> = thread::scope(|scope| {
             let visits: Vec<_> = clients.into_iter().map(|client| scope.spawn(move || visit(client))).collect();
             visits.into_iter().filter_map(|visit| visit.join().ok()).collect::<Result<_, _>>()
         })?;
+
         let queries = origin.queries.load(Relaxed);
         let slowest = waits.into_iter().max().unwrap_or_default();
         let steps = (slowest.as_secs_f64() / QUERY_TIME.as_secs_f64() * ORIGIN_CONNECTIONS as f64) as usize;
@@ -134,15 +137,18 @@ impl DemoCluster {
         if self.nodes.len() < 2 {
             return Err(DemoError::Impossible("The last node has the only copy of the keys. [j] starts another."));
         }
+
         self.change_under_read_load(|stage| {
             let Some(victim) = stage.nodes.pop() else { return Ok(()) };
             print_line(format_args!(
                 "The node on port {} ends now, without handing anything over …",
                 victim.addr().port()
             ));
+
             let id = victim.node().cluster.identity.id.to_string();
             victim.node().shutdown.cancel();
             victim.wait();
+
             wait_until(|| {
                 let status = stage.nodes[0].node().cluster_status();
                 status.members.iter().all(|member| member.id != id || member.state.is_gone())
@@ -171,6 +177,7 @@ impl DemoCluster {
         print_line(format_args!(
             "A client has stored {VALUES_PER_SCENE} keys, and reads them all the time through one node."
         ));
+
         let is_over = AtomicBool::new(false);
         let read = || {
             let mut tally = ReadStats::default();
@@ -189,12 +196,14 @@ impl DemoCluster {
             }
             tally
         };
+
         let ReadStats { reads, errors, misses, slowest } = thread::scope(|scope| {
             let reader = scope.spawn(read);
             let changed = change(self).and_then(|()| self.wait_until_settled());
             is_over.store(true, Relaxed);
             changed.map(|()| reader.join().unwrap_or_default())
         })?;
+
         let status = self.client()?.status()?;
         print_line(format_args!("\n{}", render::status(&status, &Target::of_demo(self.ports()[0]))));
         print_line(format_args!(
@@ -211,15 +220,18 @@ impl DemoCluster {
         let ttl = PRICE_TTL_S.to_string();
         let rule = format!("SHIELD SET spread: LEASE 0 JITTER {PRICE_JITTER_PERCENT}");
         client.query(&Vec::from_iter(rule.split(' ')))?;
+
         print_line(format_args!(
             "A deployment caches {VALUES_PER_SCENE} prices, each with EX {ttl}. Clients read them all once a second, and \
              query the database after a miss. These are the queries:\n\n        {:<BAR_WIDTH$}       with \
              {PRICE_JITTER_PERCENT} % of TTL jitter",
             "as with Redis"
         ));
+
         let families =
             ["exact", "spread"].map(|name| Vec::from_iter((0..VALUES_PER_SCENE).map(|id| format!("{name}:{id}"))));
         client.query_all(families.iter().flatten().map(|key| ["SET", key, "9.90", "EX", &ttl]))?;
+
         let began = Instant::now();
         let mut peaks = [0; 2];
         for second in 1..=PRICE_TTL_S + 1 {
@@ -235,6 +247,7 @@ impl DemoCluster {
             }
             print_line(line.trim_end());
         }
+
         print_line(format_args!(
             "\nThe worst second had {} queries without jitter, and {} with it.\nLonger TTLs need less jitter. \
              This gives the keys of one prefix 10 %: CONFIG SET ttl-jitter-keys price:",

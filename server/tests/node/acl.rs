@@ -44,11 +44,14 @@ fn changes_apply_to_open_connections_at_once() {
     let node = NodeProcess::start_standalone(&[]);
     let mut admin = node.connect_raw();
     let mut app = node.connect_raw();
+
     admin.assert_reply("ACL SETUSER app on nopass ~* +@all", "+OK|");
     app.assert_reply("AUTH app x|SET k v", "+OK|+OK|");
+
     admin.assert_reply("ACL SETUSER app -set", "+OK|");
     app.assert_reply("SET k v|GET k", "-NOPERM User app has no permissions to run the 'set' command|$1|v|");
     app.assert_reply("ACL SETUSER app -get|GET k", "+OK|-NOPERM User app has no permissions to run the 'get' command|");
+
     admin.assert_reply("ACL DELUSER app nobody", ":1|");
     app.skip_until_closed();
     admin.send("CLIENT LIST|PING");
@@ -71,6 +74,7 @@ fn user_that_deletes_itself_gets_the_reply() {
 fn subscribers_without_permission_are_closed() {
     let node = NodeProcess::start_standalone(&[]);
     let mut admin = node.connect_raw();
+
     for subscribe in ["SUBSCRIBE news", "SSUBSCRIBE news", "PSUBSCRIBE news"] {
         admin.assert_reply("ACL SETUSER app on nopass +@all &news", "+OK|");
         let mut app = node.connect_raw();
@@ -80,8 +84,10 @@ fn subscribers_without_permission_are_closed() {
         }
         app.send(subscribe);
         app.read_until(":1|");
+
         admin.assert_reply("ACL SETUSER app &more", "+OK|");
         app.assert_reply("PING", "*2|$4|pong|$0||");
+
         admin.assert_reply("ACL SETUSER app resetchannels", "+OK|");
         app.skip_until_closed();
         other.assert_reply("PING", "+PONG|");
@@ -107,11 +113,13 @@ fn transaction_is_checked_again_if_users_have_changed() {
     let node = NodeProcess::start_standalone(&[]);
     let mut admin = node.connect_raw();
     let mut app = node.connect_raw();
+
     admin.assert_reply("ACL SETUSER app on nopass +@all ~a db=0,1", "+OK|");
     app.assert_reply(
         "AUTH app x|MULTI|SET a 1|SET b 1|EXEC",
         &format!("+OK|+OK|+QUEUED|{KEY_DENIED_REPLY}-EXECABORT Transaction discarded because of previous errors.|"),
     );
+
     app.assert_reply("MULTI|SELECT 1|SET a 1", "+OK|+QUEUED|+QUEUED|");
     admin.assert_reply("ACL SETUSER app db=0", "+OK|");
     app.assert_reply(
@@ -153,6 +161,7 @@ fn subcommands_show_users_without_their_passwords() {
     let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<()>(&mut connection, "ACL SETUSER app on >secret ~a* resetchannels -@all +config|get (%R~b +get)");
+
     let hash = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
     assert_eq!(
         call::<Vec<String>>(&mut connection, "ACL LIST"),
@@ -161,6 +170,7 @@ fn subcommands_show_users_without_their_passwords() {
             "user default on nopass ~* &* +@all".to_owned(),
         ]
     );
+
     let mut user: HashMap<String, Value> = call(&mut connection, "ACL GETUSER app");
     let mut text = |field: &str| match user.remove(field) {
         Some(Value::BulkString(bytes)) => String::from_utf8(bytes).unwrap(),
@@ -173,6 +183,7 @@ fn subcommands_show_users_without_their_passwords() {
     let Some(Value::Array(selectors)) = user.remove("selectors") else { panic!("no selectors") };
     assert_eq!((selectors.len(), user.len()), (1, 3));
     assert_eq!(call::<Option<String>>(&mut connection, "ACL GETUSER nobody"), None);
+
     let dryrun =
         |connection: &mut Connection, line: &str| call::<String>(connection, &format!("ACL DRYRUN app {line}"));
     assert_eq!(dryrun(&mut connection, "GET b"), "OK");
@@ -181,8 +192,10 @@ fn subcommands_show_users_without_their_passwords() {
         dryrun(&mut connection, "CONFIG SET timeout 1"),
         "User app has no permissions to run the 'config|set' command"
     );
+
     let commands: Vec<String> = call(&mut connection, "ACL CAT scripting");
     assert!(commands.contains(&"eval".to_owned()) && commands.contains(&"function|load".to_owned()), "{commands:?}");
+
     let password: String = call(&mut connection, "ACL GENPASS 5");
     assert_eq!((password.len(), call::<String>(&mut connection, "ACL GENPASS").len()), (2, 64));
 }
@@ -195,6 +208,7 @@ fn denied_calls_and_failed_logins_are_logged() {
         expect_error(&mut app, "GET b");
     }
     expect_error(&mut app, "AUTH somebody wrong");
+
     let mut admin = node.connect();
     let log: Vec<HashMap<String, Value>> = call(&mut admin, "ACL LOG");
     let text = |at: usize, field: &str| match &log[at][field] {
@@ -205,8 +219,10 @@ fn denied_calls_and_failed_logins_are_logged() {
     assert_eq!(shown(0), ["auth", "toplevel", "AUTH", "somebody"]);
     assert_eq!(shown(1), ["key", "toplevel", "b", "app"]);
     assert!(log[1]["count"] == Value::Int(3) && text(1, "client-info").contains(" cmd=get user=app "), "{log:?}");
+
     let stats: String = call(&mut admin, "INFO stats");
     assert!(stats.contains("acl_access_denied_auth:1\r\n") && stats.contains("acl_access_denied_key:3\r\n"), "{stats}");
+
     call::<()>(&mut admin, "ACL LOG RESET");
     assert!(call::<Vec<Value>>(&mut admin, "ACL LOG").is_empty());
 }
@@ -218,10 +234,12 @@ fn guessing_passwords_becomes_slow() {
     let mut other = node.connect_raw();
     other.assert_reply("CONFIG SET requirepass secret", "+OK|");
     wire.assert_reply(&["AUTH wrong"; 10].join("|"), &WRONG_PASSWORD_REPLY.repeat(10));
+
     let began = Instant::now();
     // After ten failures each reply is delayed: these four by 10, 20, 40 and 80 ms.
     wire.assert_reply(&["AUTH wrong"; 4].join("|"), &WRONG_PASSWORD_REPLY.repeat(4));
     assert!(began.elapsed() >= Duration::from_millis(150), "{:?}", began.elapsed());
+
     wire.send("AUTH wrong|AUTH secret|PING");
     other.assert_reply("AUTH secret", "+OK|");
     wire.expect(&format!("{WRONG_PASSWORD_REPLY}+OK|+PONG|"));
@@ -237,16 +255,20 @@ fn acl_file_holds_the_users() {
     let node = NodeProcess::start_standalone(&["--aclfile", path]);
     let mut admin = node.connect_raw();
     let mut app = node.connect_raw();
+
     admin.assert_reply(
         "PING|AUTH hush|ACL SETUSER new on nopass +echo|ACL SAVE",
         "-NOAUTH Authentication required.|+OK|+OK|+OK|",
     );
     app.assert_reply("AUTH app x|PING", "+OK|+PONG|");
+
     let saved = fs::read_to_string(path).unwrap();
     assert!(saved.contains("user new on nopass resetchannels -@all +echo\n") && !saved.contains("hush"));
+
     fs::write(path, saved.replace("user app", "user application")).unwrap();
     admin.assert_reply("ACL LOAD|ACL USERS", "+OK|*3|$11|application|$7|default|$3|new|");
     app.skip_until_closed();
+
     fs::write(path, "user a +nonsense").unwrap();
     admin.send("ACL LOAD");
     assert!(admin.read_until("|").contains("no change to the previously active ACL rules"));
@@ -258,6 +280,7 @@ fn users_of_the_configuration_survive_a_rewrite() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     fs::write(&path, "user = [\"app on >secret +ping\"]\n").unwrap();
+
     for _ in 0..2 {
         let node = NodeProcess::start_standalone(&["--config", path.to_str().unwrap()]);
         let mut wire = node.connect_raw();
@@ -267,6 +290,7 @@ fn users_of_the_configuration_survive_a_rewrite() {
         );
         wire.assert_reply("ACL LOAD", "-ERR This instance is not configured to use an ACL file. You may want to");
     }
+
     assert!(!fs::read_to_string(&path).unwrap().contains("secret"));
 }
 
@@ -277,6 +301,7 @@ fn audit_log_lists_what_concerns_security() {
     let node = NodeProcess::start_standalone(&["--audit-log", path.to_str().unwrap()]);
     let mut admin = node.connect_raw();
     let mut app = node.connect_raw();
+
     admin.assert_reply(
         "ACL SETUSER app on >secret ~a +get|CONFIG SET requirepass hush|FLUSHALL|PING",
         "+OK|+OK|+OK|+PONG|",
@@ -284,6 +309,7 @@ fn audit_log_lists_what_concerns_security() {
     app.assert_reply("AUTH app wrong|AUTH app secret|GET b", &format!("{WRONG_PASSWORD_REPLY}+OK|{KEY_DENIED_REPLY}"));
     admin.assert_reply("ACL DELUSER app", ":1|");
     admin.query(&["EVAL", "redis.call('FLUSHDB')", "0"]);
+
     let expected = [
         "user-changed app",
         "command acl|setuser",
@@ -298,6 +324,7 @@ fn audit_log_lists_what_concerns_security() {
         "command acl|deluser",
         "command flushdb",
     ];
+
     let deadline = Instant::now() + Duration::from_secs(20);
     let text = loop {
         let text = fs::read_to_string(&path).unwrap_or_default();
@@ -307,6 +334,7 @@ fn audit_log_lists_what_concerns_security() {
         assert!(Instant::now() < deadline, "{text}");
         std::thread::sleep(Duration::from_millis(1));
     };
+
     let shown = text.lines().map(|line| {
         let event: HashMap<String, String> = serde_json::from_str(line).unwrap();
         let about = ["changed", "deleted", "setting", "command", "user"].iter().find_map(|field| event.get(*field));

@@ -122,10 +122,12 @@ fn rename_and_swapdb_serve_waiting_clients() {
     let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let mut waiting = node.connect();
+
     send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     call::<i64>(&mut client, "RPUSH other x");
     call::<()>(&mut client, "RENAME other l");
     assert_eq!(receive_as::<Vec<String>>(&mut waiting), strings(&["l", "x"]));
+
     send_and_wait_until_blocked(&node, &mut waiting, "BLPOP l 0", 0);
     call::<()>(&mut client, "SELECT 1");
     call::<i64>(&mut client, "RPUSH l y");
@@ -179,6 +181,7 @@ fn client_unblock_works_inside_a_transaction_on_the_same_key() {
 fn every_element_is_served_once_with_many_threads() {
     const PUSHER_POPPER_PAIRS: usize = 4;
     const ELEMENTS_PER_PUSHER: usize = 200;
+
     let node = NodeProcess::start_standalone(&[]);
     let popped: Vec<String> = std::thread::scope(|scope| {
         let poppers: Vec<_> = (0..PUSHER_POPPER_PAIRS)
@@ -190,6 +193,7 @@ fn every_element_is_served_once_with_many_threads() {
                 })
             })
             .collect();
+
         for pusher in 0..PUSHER_POPPER_PAIRS {
             let mut client = node.connect();
             scope.spawn(move || {
@@ -201,6 +205,7 @@ fn every_element_is_served_once_with_many_threads() {
         }
         poppers.into_iter().flat_map(|popper| popper.join().expect("a thread that ends")).collect()
     });
+
     let distinct: std::collections::HashSet<&String> = popped.iter().collect();
     assert_eq!(
         (popped.len(), distinct.len()),

@@ -68,9 +68,11 @@ fn monitor_shows_commands_without_secrets() {
     let mut monitor = node.connect_raw();
     let mut other = node.connect_raw();
     monitor.assert_reply("MONITOR", "+OK|");
+
     other.assert_reply("SET k v|CONFIG GET port|MULTI|GET k|EXEC", "+OK|*2|$4|port|$");
     other.read_until("*1|$1|v|");
     other.send("AUTH secret");
+
     let lines: Vec<_> = (0..5).map(|_| monitor.read_until("|")).collect();
     let commands: Vec<_> = lines.iter().map(|line| line.split("] ").nth(1).unwrap_or_default()).collect();
     assert_eq!(
@@ -162,18 +164,21 @@ fn list_and_kill_select_clients_by_the_same_filters() {
         "CLIENT SETNAME w|CLIENT SETINFO LIB-NAME l|CLIENT CAPA redirect|SELECT 3|MULTI",
         "+OK|+OK|+OK|+OK|+OK|",
     );
+
     let mut client = node.connect();
     let mut list = |filter: &str| {
         let words: Vec<&str> = filter.split(' ').collect();
         let text: String = redis::cmd("CLIENT").arg("LIST").arg(words).query(&mut client).expect(filter);
         text.lines().map(|line| line.contains(" name=w ")).collect::<Vec<_>>()
     };
+
     for filter in ["NAME w", "LIB-NAME l", "CAPA r", "DB 3", "FLAGS x", &format!("ID 999 {id} TYPE normal")] {
         assert_eq!(list(filter), [true], "{filter}");
         assert_eq!(list(&format!("NOT-{filter}")), [false], "{filter}");
     }
     assert_eq!(list("IP 127.0.0.1 USER default SKIPME yes"), [true]);
     assert!(list("NAME w IDLE 1000").is_empty());
+
     let mut admin = node.connect_raw();
     admin.assert_reply("CLIENT KILL DB 16", "-ERR DB number should be between 0 and 15|");
     admin.assert_reply("CLIENT KILL NAME w DB|CLIENT KILL NAME w NOT-DB 0", "-ERR syntax error|:1|");

@@ -43,6 +43,7 @@ fn alias_returns_the_same_setting() {
 fn own_durations_need_a_unit_and_those_of_redis_have_none() {
     let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
+
     for name in ["restore-max-age", "forget-after", "upgrade-delay"] {
         let checked = Command::new(binary()).args(["check", &format!("--{name}=3600")]).output().unwrap();
         assert_eq!(checked.status.code(), Some(2), "{checked:?}");
@@ -50,6 +51,7 @@ fn own_durations_need_a_unit_and_those_of_redis_have_none() {
         config_set(&mut connection, &[name, "7200s"]).unwrap();
         assert_eq!(config_get(&mut connection, name)[0].1, "2h");
     }
+
     for name in ["timeout", "busy-reply-threshold"] {
         config_set(&mut connection, &[name, "3600"]).unwrap();
         assert_eq!(config_get(&mut connection, name)[0].1, "3600");

@@ -29,9 +29,11 @@ fn web_page_cannot_execute_commands() {
     let node = NodeProcess::start_standalone(&[]);
     let mut connection = node.connect();
     call::<()>(&mut connection, "SET k v");
+
     // The redirect port must behave in the same way.
     let (_, redirect): (String, String) = call(&mut connection, "CONFIG GET redirect-listen");
     let redirect = redirect.rsplit_once(':').unwrap().1.parse().unwrap();
+
     // A malicious web server chooses the TLS session ticket that a browser sends, and can hide commands in it.
     let client_hello: &[u8] = b"\x16\x03\x01\x00\x20\x01 ticket\r\nFLUSHALL\r\nQUIT\r\n";
     let requests: [&[u8]; 7] = [
@@ -43,6 +45,7 @@ fn web_page_cannot_execute_commands() {
         b"*2\r\n$5\r\nHost:\r\n$1\r\na\r\n*1\r\n$8\r\nFLUSHALL\r\nQUIT\r\n",
         client_hello,
     ];
+
     for request in requests {
         for port in [node.port(), redirect] {
             let reply = send_raw(port, request).escape_ascii().to_string();
@@ -51,6 +54,7 @@ fn web_page_cannot_execute_commands() {
             let is_told = request == client_hello && reply.starts_with("-ERR Protocol error: ");
             assert!(reply.is_empty() || is_told, "{reply} to {}", request.escape_ascii());
         }
+
         assert_eq!(
             call::<Option<String>>(&mut connection, "GET k").as_deref(),
             Some("v"),
@@ -58,6 +62,7 @@ fn web_page_cannot_execute_commands() {
             request.escape_ascii()
         );
     }
+
     assert_eq!(count_in_log(&node, "possible attack"), 1, "one line a minute for one address: {}", node.log());
 }
 
@@ -78,16 +83,19 @@ fn foreign_web_pages_get_only_metrics_and_probes() {
             send_raw(port, format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").as_bytes());
         String::from_utf8_lossy(&reply).into_owned()
     };
+
     for path in ["/cluster", "/", "/api/keys", "/api/session"] {
         let refused = get(path, "page.svc.example.com");
         assert!(refused.starts_with("HTTP/1.1 403") && refused.contains("admin-hosts"), "{refused}");
     }
+
     for path in ["/metrics", "/livez", "/readyz", "/healthz"] {
         node.wait_until(path, |_| get(path, "page.example.com").starts_with("HTTP/1.1 200"));
     }
     for host in [admin.as_str(), "a.b.svc:8379", "a.b.svc.cluster.local.", "host.docker.internal"] {
         assert!(get("/cluster", host).starts_with("HTTP/1.1 200"), "{host}");
     }
+
     call::<()>(&mut connection, "CONFIG SET admin-hosts *.example.com");
     assert!(get("/cluster", "page.example.com").starts_with("HTTP/1.1 200"));
 }

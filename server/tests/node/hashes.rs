@@ -52,6 +52,7 @@ fn invalid_field_deadlines_are_refused() {
     let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<i64>(&mut client, "HSET h a 1");
+
     for (line, words) in [
         ("HEXPIRE h -1 FIELDS 1 a", "invalid expire time in 'hexpire' command"),
         ("HEXPIRE h x FIELDS 1 a", "value is not an integer or out of range"),
@@ -66,6 +67,7 @@ fn invalid_field_deadlines_are_refused() {
     ] {
         assert!(expect_error(&mut client, line).contains(words), "{line}: {}", expect_error(&mut client, line));
     }
+
     assert_eq!(call::<Vec<i64>>(&mut client, "HTTL h FIELDS 1 a"), [-1]);
 }
 
@@ -77,6 +79,7 @@ fn fields_expire_without_an_access_and_publish_an_event() {
     call::<()>(&mut client, "CONFIG SET notify-keyspace-events Khg");
     let mut listening = listener.as_pubsub();
     listening.subscribe("__keyspace@0__:h").expect("a subscription");
+
     call::<i64>(&mut client, "HSETEX h PX 1 FIELDS 2 a 1 b 2");
     let mut events = Vec::new();
     while events.last().is_none_or(|event| event != "del") {

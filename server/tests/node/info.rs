@@ -129,11 +129,13 @@ fn commandlog_has_large_requests_and_replies_with_their_sizes() {
     type SlowlogEntry = (u64, u64, u64, Vec<String>, String, String);
     let node = NodeProcess::start_standalone(&["--commandlog-execution-slower-than", "0"]);
     let mut client = node.connect();
+
     for (key, len) in [("small", 1_000_000), ("large", 2_000_000)] {
         redis::cmd("SET").arg(key).arg(vec![b'x'; len]).exec(&mut client).unwrap();
         redis::cmd("GET").arg(key).exec(&mut client).unwrap();
     }
     redis::cmd("EVAL").arg("redis.call('ECHO', 'nested')").arg(0).exec(&mut client).unwrap();
+
     let mut log = |name: &str| {
         let entries: Vec<SlowlogEntry> = redis::cmd("COMMANDLOG").arg(&["GET", "2", name]).query(&mut client).unwrap();
         entries.into_iter().map(|entry| (entry.3[..2].join(" "), entry.2)).collect::<Vec<_>>()

@@ -55,6 +55,7 @@ fn markers_locks_counters_and_renewals_get_their_whole_ttl() {
         &["SADD KEY BIG", "EXPIRE KEY 1000"],
         &["EVAL redis.call('SET',KEYS[1],ARGV[1],'EX',1000) 1 KEY BIG"],
     ];
+
     for lines in exact {
         assert!(!is_jittered(&mut node.connect_raw(), "k", lines), "{lines:?}");
     }
@@ -83,6 +84,7 @@ fn named_keys_get_jitter_for_short_values_and_first_expire_but_not_for_locks_or_
         let node = NodeProcess::start_standalone(&[]);
         let mut wire = node.connect_raw();
         wire.assert_reply(rule, "+OK|");
+
         let cases: [(&[&str], bool); 12] = [
             (&["SET KEY v EX 1000"], true),
             (&["SET KEY v", "EXPIRE KEY 1000"], true),
@@ -97,6 +99,7 @@ fn named_keys_get_jitter_for_short_values_and_first_expire_but_not_for_locks_or_
             (&["SADD KEY v", "EXPIRE KEY 1000"], false),
             (&["EVAL redis.call('SET',KEYS[1],'v','EX',1000) 1 KEY "], false),
         ];
+
         for (lines, expected) in cases {
             assert_eq!(is_jittered(&mut wire, "page:", lines), expected, "{rule}: {lines:?}");
         }
@@ -111,6 +114,7 @@ fn longest_prefix_decides_on_jitter_and_only_a_rule_overrides_keep() {
         "--keep=9 kept:",
     ]);
     let mut wire = node.connect_raw();
+
     for (expected, prefixes) in
         [(true, "k off:on: rule:on: rule:named: kept:rule:"), (false, "off: rule: rule:on:off: kept: kept:named:")]
     {
@@ -119,6 +123,7 @@ fn longest_prefix_decides_on_jitter_and_only_a_rule_overrides_keep() {
         }
     }
     assert!(!is_jittered(&mut wire, "k", &["SELECT 9", "SETEX KEY 1000 BIG"]));
+
     for mistake in ["yes", "all exept k:", "all except 'k:'", "a:,b:"] {
         assert!(
             wire.query(&["CONFIG", "SET", "ttl-jitter-keys", mistake]).is_some_and(|it| it.as_error().is_some()),

@@ -54,13 +54,16 @@ fn a_copy_is_independent_of_its_source_also_in_another_database() {
     let node = NodeProcess::start_standalone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "RPUSH list a b");
+
     assert_eq!(call_for_integer(connection, "COPY list list2"), 1);
     assert_eq!(call_for_integer(connection, "COPY list list2"), 0);
     assert_eq!(call_for_integer(connection, "COPY list list2 DB 3"), 1);
+
     call::<()>(connection, "RPUSH list c");
     assert_eq!(call_for_integer(connection, "LLEN list2"), 2);
     assert_eq!(call_for_integer(connection, "COPY list list2 REPLACE"), 1);
     assert_eq!(call_for_integer(connection, "LLEN list2"), 3);
+
     call::<()>(connection, "SELECT 3");
     assert_eq!(call_for_integer(connection, "LLEN list2"), 2);
     assert!(expect_error(connection, "COPY list2 list2").contains("are the same"));
@@ -85,6 +88,7 @@ fn conditions_decide_whether_a_deadline_is_set() {
     let node = NodeProcess::start_standalone(&[]);
     let connection = &mut node.connect();
     call::<()>(connection, "SET k v");
+
     assert_eq!(call_for_integer(connection, "TTL missing"), -2);
     assert_eq!(call_for_integer(connection, "TTL k"), -1);
     assert_eq!(call_for_integer(connection, "EXPIREAT k 4102444800 XX"), 0);
@@ -93,8 +97,10 @@ fn conditions_decide_whether_a_deadline_is_set() {
     assert_eq!(call_for_integer(connection, "EXPIREAT k 4102444900 LT"), 0);
     assert_eq!(call_for_integer(connection, "EXPIREAT k 4102444900 GT"), 1);
     assert_eq!(call_for_integer(connection, "EXPIRETIME k"), 4_102_444_900);
+
     assert!(expect_error(connection, "EXPIRE k 1 NX XX").contains("not compatible"));
     assert!(expect_error(connection, "EXPIRE k 1 never").contains("Unsupported option never"));
+
     assert_eq!(call_for_integer(connection, "PERSIST k"), 1);
     assert_eq!(call_for_integer(connection, "PERSIST k"), 0);
     assert_eq!(call_for_integer(connection, "EXPIRE k -1"), 1);
@@ -124,6 +130,7 @@ fn a_scan_with_filters_finds_each_key_once() {
         call::<()>(connection, &format!("SET key:{index} v"));
         call::<()>(connection, &format!("SADD set:{index} v"));
     }
+
     let mut found = Vec::new();
     let mut cursor = "0".to_owned();
     loop {
@@ -135,8 +142,10 @@ fn a_scan_with_filters_finds_each_key_once() {
         }
         cursor = next;
     }
+
     assert_eq!(found.len(), 111);
     assert_eq!(found.iter().filter(|key| key.starts_with("set:1")).collect::<BTreeSet<_>>().len(), 111);
+
     assert_eq!(call_for_texts(connection, "KEYS key:1*").len(), 111);
     assert!(call_for_texts(connection, "KEYS *").contains(&call_for_text(connection, "RANDOMKEY").unwrap()));
     assert!(expect_error(connection, "SCAN nowhere").contains("invalid cursor"));
@@ -159,6 +168,7 @@ fn scans_and_flushes_work_inside_a_transaction() {
 fn reports_on_the_keyspace_work_inside_a_transaction() {
     let node = NodeProcess::start_standalone(&[]);
     let connection = &mut node.connect();
+
     for report in ["INFO", "INFO memory", "INFO keyspace", "MEMORY STATS", "RONDACHE STATUS"] {
         for line in ["MULTI", "SET a 1", "SET b 2", report] {
             call::<()>(connection, line);
@@ -166,6 +176,7 @@ fn reports_on_the_keyspace_work_inside_a_transaction() {
         let (_, _, report): (Value, Value, Value) = call(connection, "EXEC");
         assert_ne!(report, Value::Nil);
     }
+
     // INFO must count all keys, even inside a transaction whose commands name no key.
     call::<()>(connection, "MULTI");
     call::<()>(connection, "INFO");
@@ -181,11 +192,13 @@ fn a_dumped_value_is_restored_under_another_name() {
     let restore = |connection: &mut Connection, key: &str, payload: &[u8], more: &[&str]| {
         redis::cmd("RESTORE").arg(key).arg(0).arg(payload).arg(more).query::<String>(connection)
     };
+
     assert_eq!(restore(connection, "copy", &payload, &[]).unwrap(), "OK");
     assert_eq!(call_for_texts(connection, "ZRANGE copy 0 -1 WITHSCORES"), ["b", "-inf", "a", "1.5"]);
     assert!(restore(connection, "copy", &payload, &[]).unwrap_err().to_string().contains("BUSYKEY"));
     assert!(restore(connection, "copy", &payload, &["REPLACE", "IDLETIME", "1000"]).is_ok());
     assert!(call_for_integer(connection, "OBJECT IDLETIME copy") >= 1000);
+
     let mut corrupt = payload;
     corrupt[3] ^= 1;
     let error = restore(connection, "other", &corrupt, &[]).unwrap_err().to_string();
@@ -200,6 +213,7 @@ fn sort_follows_patterns_into_other_keys_and_stores_its_result() {
     call::<()>(connection, "RPUSH list 1 2 3");
     call::<()>(connection, "MSET weight_1 30 weight_2 10 weight_3 20 name_1 one");
     call::<()>(connection, "HSET hash_2 field two");
+
     assert_eq!(call_for_texts(connection, "SORT list DESC LIMIT 0 2"), ["3", "2"]);
     assert_eq!(call_for_texts(connection, "SORT list BY weight_*"), ["2", "3", "1"]);
     assert_eq!(
@@ -207,9 +221,11 @@ fn sort_follows_patterns_into_other_keys_and_stores_its_result() {
         [Some("one"), None, Some("1"), None, Some("two"), Some("2"), None, None, Some("3"),]
             .map(|found: Option<&str>| found.map(str::to_owned))
     );
+
     assert_eq!(call_for_integer(connection, "SORT list BY weight_* STORE sorted"), 3);
     assert_eq!(call_for_texts(connection, "LRANGE sorted 0 -1"), ["2", "3", "1"]);
     assert!(expect_error(connection, "SORT_RO list STORE x").contains("syntax error"));
+
     call::<()>(connection, "RPUSH list word");
     assert!(expect_error(connection, "SORT list").contains("can't be converted into double"));
     assert_eq!(call_for_texts(connection, "SORT list ALPHA"), ["1", "2", "3", "word"]);

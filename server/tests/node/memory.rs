@@ -99,9 +99,11 @@ fn used_memory_equals_the_allocators_figure() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
+
     let node = node_without_tcache(&["--maxmemory", "48mb", "--threads", "3"]);
     let mut connections: Vec<Connection> = (0..3).map(|_| node.connect()).collect();
     let mut steps = String::new();
+
     for _ in 0..60 {
         let connection = rng.choice(&mut connections).expect("there are some");
         let from = rng.usize(..40_000);
@@ -115,6 +117,7 @@ fn used_memory_equals_the_allocators_figure() {
             5 => "RPUSH",
             _ => "SET",
         };
+
         match step {
             "SET" => set_random_values(connection, keys.clone(), rng.usize(1..3000)),
             "UNLINK" => pipeline_for_each_key(connection, keys.clone(), |key| {
@@ -133,6 +136,7 @@ fn used_memory_equals_the_allocators_figure() {
                 command.query::<()>(connection).expect("a flush");
             }
         }
+
         steps += &format!("{step} {keys:?}; ");
         assert_used_memory_matches_allocator(connection, &steps);
     }
@@ -166,6 +170,7 @@ fn lower_maxmemory_evicts_keys_and_refuses_no_write() {
     let node = NodeProcess::start_standalone(&["--maxmemory", "40mb"]);
     let mut connection = node.connect();
     set_random_values(&mut connection, 0..60_000, 1000);
+
     let mut written = 60_000;
     for (maxmemory_mb, before_mb) in [(37, 40), (24, 37)] {
         let before = key_count(&mut connection);
@@ -175,9 +180,11 @@ fn lower_maxmemory_evicts_keys_and_refuses_no_write() {
             .arg(format!("{maxmemory_mb}mb"))
             .query::<()>(&mut connection)
             .expect("a size");
+
         let (mut least, _) = key_count_range_while_writing(&mut connection, written, 100);
         least = least.min(key_count(&mut connection));
         written += 100_000;
+
         // A key with its value takes about 1 KiB.
         let expected = before - (before_mb - maxmemory_mb) * 1024;
         assert!(least.abs_diff(expected) <= before / 25, "{before} keys became {least}, not {expected}");
@@ -227,14 +234,17 @@ fn clients_with_the_largest_buffers_are_closed_beyond_maxmemory_clients() {
     let node = NodeProcess::start_standalone(&["--maxmemory", "600mb", "--maxmemory-clients", "10%"]);
     let mut connection = node.connect();
     redis::cmd("SET").arg("big").arg(vec![b'b'; BIG_VALUE_LEN]).query::<()>(&mut connection).expect("there is room");
+
     let mut protected = client_with_unread_reply(&node, "CLIENT NO-EVICT ON\r\n");
     let mut silent: Vec<TcpStream> = (0..5).map(|_| client_with_unread_reply(&node, "")).collect();
+
     let deadline = Instant::now() + WAIT_TIMEOUT;
     // Expect four of the six clients to be closed. Two 32 MB replies fit into the 60 MB limit, because socket buffers
     // hold a part of them. One of the two survivors is the NO-EVICT client.
     while info_numbers(&mut connection, ["evicted_clients"]) < [4] {
         assert!(Instant::now() < deadline, "too few clients were closed");
     }
+
     assert_eq!(info_numbers(&mut connection, ["evicted_clients"]), [4]);
     assert_eq!(silent.iter_mut().map(is_closed).filter(|is_closed| *is_closed).count(), 4);
     assert!(!is_closed(&mut protected));

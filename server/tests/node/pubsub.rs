@@ -92,6 +92,7 @@ fn subscriber_that_does_not_read_is_closed() {
     let mut other = node.connect_raw();
     other.assert_reply("CONFIG SET client-output-buffer-limit \"pubsub 2mb 0 0\"", "+OK|");
     slow.assert_reply("SUBSCRIBE a", "*3|$9|subscribe|$1|a|:1|");
+
     let message = "x".repeat(32 * 1024);
     let mut published = 0;
     loop {
@@ -103,6 +104,7 @@ fn subscriber_that_does_not_read_is_closed() {
         assert!(published < 256 * 1024 * 1024, "the listener is never cut off");
         assert!(total_output_buffer_bytes(&mut other) <= 3 * 1024 * 1024, "the backlog outgrows its limit");
     }
+
     assert_eq!(total_output_buffer_bytes(&mut other), 0);
     slow.skip_until_closed();
 }

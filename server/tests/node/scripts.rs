@@ -30,6 +30,7 @@ fn a_script_is_one_step_for_other_clients() {
     const ROUNDS: usize = 200;
     let node = NodeProcess::start_standalone(&[]);
     let script = "local a = redis.call('INCR', KEYS[1]) local b = redis.call('INCR', KEYS[2]) return a - b";
+
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
@@ -65,6 +66,7 @@ fn an_endless_script_can_be_killed_from_any_connection() {
         let node = NodeProcess::start_standalone(&["--busy-reply-threshold", "50", "--threads", threads]);
         let mut others: Vec<_> = (0..4).map(|_| node.connect()).collect();
         let mut victim = node.connect();
+
         std::thread::scope(|scope| {
             let running = scope.spawn(move || {
                 let endless = "while true do pcall(function() while true do redis.call('PING') end end) end";
@@ -76,10 +78,12 @@ fn an_endless_script_can_be_killed_from_any_connection() {
                     reply.err().filter(|error| error.code() == Some("BUSY"))
                 });
             }
+
             let _: () = cmd("SCRIPT").arg("KILL").query(&mut others[0]).expect("the script is killed");
             let error = running.join().unwrap();
             assert!(error.contains("killed by user"), "{error}");
         });
+
         for other in &mut others {
             wait_for("an answer", || cmd("PING").query::<String>(other).ok());
         }
@@ -96,11 +100,13 @@ fn functions_are_called_by_name() {
                    redis.register_function('add', function(keys, args) return redis.call('INCRBY', keys[1], args[1]) end)\n\
                    redis.register_function{function_name='peek', flags={'no-writes'}, \
                    callback=function(keys) return redis.call('GET', keys[1]) end}";
+
     assert_eq!(cmd("FUNCTION").arg("LOAD").arg(library).query::<String>(&mut client).unwrap(), "counters");
     assert_eq!(cmd("FCALL").arg("add").arg(1).arg("n").arg(5).query::<i64>(&mut client).unwrap(), 5);
     assert_eq!(cmd("FCALL_RO").arg("peek").arg(1).arg("n").query::<String>(&mut client).unwrap(), "5");
     let refusal = cmd("FCALL_RO").arg("add").arg(1).arg("n").arg(5).query::<Value>(&mut client).unwrap_err();
     assert!(refusal.to_string().contains("Can not execute a script with write flag"), "{refusal}");
+
     let dump: Vec<u8> = cmd("FUNCTION").arg("DUMP").query(&mut client).unwrap();
     let _: () = cmd("FUNCTION").arg("FLUSH").query(&mut client).unwrap();
     cmd("FCALL").arg("add").arg(1).arg("n").arg(5).query::<Value>(&mut client).expect_err("it is gone");
@@ -137,11 +143,13 @@ fn transaction_on_the_thread_of_an_endless_script_runs_whole_or_not_at_all() {
     for wire in [&mut ended, &mut broken] {
         assert_eq!([wire.query_line("MULTI"), wire.query_line("INCR k")], ["+OK", "+QUEUED"]);
     }
+
     runner.send(r#"EVAL "while true do end" 0"#);
     wait_for("BUSY", || killer.query_line("PING").starts_with("-BUSY").then_some(()));
     assert!(ended.query_line("EXEC").starts_with("-EXECABORT Transaction discarded because of: BUSY"));
     assert!(broken.query_line("INCR k").starts_with("-BUSY"));
     assert_eq!(["MULTI", "DISCARD", "MULTI"].map(|line| opened.query_line(line)), ["+OK"; 3]);
+
     assert_eq!(killer.query_line("SCRIPT KILL"), "+OK");
     assert!(runner.read_line().contains("killed"));
     assert_eq!(ended.query_line("GET k"), "$-1");
@@ -169,14 +177,17 @@ fn client_gets_every_busy_reply_or_is_closed() {
     let node = NodeProcess::start_standalone(&["--busy-reply-threshold", "10", "--threads", "1"]);
     let [mut runner, mut killer, mut silent] = [(); 3].map(|()| node.connect_raw());
     [&mut runner, &mut killer, &mut silent].into_iter().for_each(|wire| wire.assert_reply("PING", "+PONG|"));
+
     runner.send(r#"EVAL "while true do end" 0"#);
     wait_for("BUSY", || killer.query_line("PING").starts_with("-BUSY").then_some(()));
     for _ in 0..35 {
         silent.send_bytes(&b"a\n".repeat(2000));
         killer.query_line("PING");
     }
+
     assert_eq!(killer.query_line("SCRIPT KILL"), "+OK");
     assert!(runner.read_line().contains("killed"));
+
     silent.send("QUIT");
     let mut replies = String::new();
     // The node may reset the connection.

@@ -45,6 +45,7 @@ fn scan_returns_all_members_that_stay() {
     for member in 0..1000 {
         call::<i64>(&mut client, &format!("SADD s stays-{member} goes-{member}"));
     }
+
     let mut cursor = 0_u64;
     let mut met = HashSet::new();
     let mut step = 0;
@@ -58,6 +59,7 @@ fn scan_returns_all_members_that_stay() {
             break;
         }
     }
+
     assert!((0..1000).all(|member| met.contains(&format!("stays-{member}"))));
 }
 

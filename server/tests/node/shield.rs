@@ -32,6 +32,7 @@ fn count_loads_of_concurrent_gets(node: &NodeProcess, key: &str, value: &str) ->
     const CLIENTS: usize = 50;
     let loads = AtomicUsize::new(0);
     let start = Barrier::new(CLIENTS);
+
     thread::scope(|scope| {
         for _ in 0..CLIENTS {
             scope.spawn(|| {
@@ -47,6 +48,7 @@ fn count_loads_of_concurrent_gets(node: &NodeProcess, key: &str, value: &str) ->
             });
         }
     });
+
     loads.into_inner()
 }
 
@@ -243,9 +245,11 @@ fn free_lease_skips_keys_for_which_no_client_waits_any_more() {
     for (already, (other, key)) in others.iter_mut().zip([2, 2, 3, 4]).enumerate() {
         send_and_wait_until_blocked(&node, other, &format!("GET page:{key}"), already);
     }
+
     let [mut loads, mut follows, leaves, mut last] = others;
     drop(leaves);
     wait_until_blocked(&mut client, 3);
+
     call::<()>(&mut client, &fill);
     assert_eq!(receive(&mut loads).unwrap(), Value::Nil);
     call::<()>(&mut loads, "SET page:2 v");
@@ -363,11 +367,13 @@ fn commands_of_each_framework_renew_a_due_key() {
         ["GET page:1", "SET page:1 old EX 100", "EXPIRE page:1 9"]
             .iter()
             .for_each(|line| call::<()>(&mut client, line));
+
         assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
         assert_eq!(call::<String>(&mut node.connect(), "GET page:1"), "old");
         for line in lines {
             assert_ne!(call::<Value>(&mut client, line), Value::BulkString(b"old".to_vec()), "{framework}: {line}");
         }
+
         assert_eq!(call::<String>(&mut client, "GET page:1"), "new", "{framework}");
         assert!(call::<i64>(&mut client, "TTL page:1") > 800, "{framework}");
     }
@@ -407,6 +413,7 @@ fn kept_keys_are_protected_only_by_a_rule_with_a_prefix_at_least_as_long() {
     for prefix in ["", "page:ruled:"] {
         redis::cmd("SHIELD").arg(&["SET", prefix]).exec(&mut client).unwrap();
     }
+
     for (db, key, is_protected) in
         [(0, "a", true), (9, "a", false), (9, "page:1", true), (0, "page:kept:1", false), (0, "page:ruled:1", true)]
     {

@@ -143,18 +143,21 @@ impl Demo {
     fn start() -> (Self, u16, String) {
         // Choose ports below the system's ephemeral ports, and different in each run of the tests.
         let first = 20_000 + (std::process::id() % 490) as u16;
+
         let start = |port: u16| {
             let mut command = rondache_command(&["demo", "--port", &port.to_string()]);
             // A socket instead of a pipe, so that a read can time out.
             let (out, stdout) = UnixStream::pair().unwrap();
             out.set_read_timeout(Some(SETTLE_TIMEOUT)).unwrap();
             let process = command.stdin(Stdio::piped()).stdout(OwnedFd::from(stdout)).spawn().unwrap();
+
             // `command` still holds the demo's end of the socket. While that is open, a read would not see end-of-file
             // when the demo exits.
             drop(command);
             let mut demo = Self { out: BufReader::new(out), process };
             demo.read_until_menu().map(|text| (demo, port, text))
         };
+
         (first..).step_by(500).take(4).find_map(start).unwrap()
     }
 
@@ -186,22 +189,27 @@ fn demo_plays_its_scenes_until_it_is_interrupted() {
     let (mut demo, port, text) = Demo::start();
     assert!(text.contains(&format!("3 nodes on ports {port}, {}, {}.", port + 1, port + 2)), "{text}");
     Wire::connect(([127, 0, 0, 1], port + 2).into()).assert_reply("PING", "+PONG|");
+
     let text = demo.press_key(b'a');
     let summary = text.lines().find(|line| line.starts_with("The worst second")).unwrap();
     let peaks = summary.split(' ').filter_map(|word| word.parse::<u32>().ok());
     assert!(matches!(Vec::from_iter(peaks)[..], [exact, spread] if spread < exact), "{text}");
+
     let text = demo.press_key(b's');
     let counts = text.lines().filter(|line| line.starts_with("    queries"));
     let counts: Vec<usize> = counts.map(|line| line.matches('█').count()).collect();
     assert!(matches!(counts[..], [plain, shielded] if shielded < plain), "{text}");
+
     let text = demo.press_key(b'k');
     assert!(text.contains(" dead ") && text.contains(" reads, 0 errors, 0 misses."), "{text}");
     let text = demo.press_key(b'j');
     assert!(text.contains(": 3 members") && text.contains(" reads, 0 errors, 0 misses."), "{text}");
+
     let status =
         rondache_command(&["status", "--json", "--node", &format!("127.0.0.1:{port}")]).stdout(Stdio::piped()).output();
     let status: serde_json::Value = serde_json::from_slice(&status.unwrap().stdout).unwrap();
     assert_eq!(status["live_members"], 3);
+
     let interrupted = Command::new("kill").args(["-INT", &demo.process.id().to_string()]).status();
     assert!(interrupted.unwrap().success());
     assert_eq!(demo.process.wait().unwrap().code(), Some(0));
@@ -232,11 +240,13 @@ fn systemd_hears_that_the_node_is_ready_and_alive() {
     let mut command = rondache_command(&[]);
     command.env("NOTIFY_SOCKET", dir.path().join("notify"));
     let _node = NodeProcess::start_with(command, ([127, 0, 0, 1], 0).into(), &[]);
+
     let mut messages = std::iter::repeat_with(|| {
         let mut message = [0; 1024];
         let len = systemd.recv(&mut message).unwrap();
         String::from_utf8_lossy(&message[..len]).into_owned()
     });
+
     assert!(messages.by_ref().take(1000).any(|message| message.contains("READY=1")));
     assert!(messages.take(1000).any(|message| message == "STATUS=live members: 1; healthy\nWATCHDOG=1\n"));
 }

@@ -30,6 +30,7 @@ fn entries_of_any_bytes_and_length_are_returned_unchanged() {
     let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let large: Vec<u8> = (0..1 << 20).map(|at| (at % 251) as u8).collect();
+
     let mut expected = Vec::new();
     for number in 0..300_u32 {
         let value: Vec<u8> = match number % 4 {
@@ -43,10 +44,12 @@ fn entries_of_any_bytes_and_length_are_returned_unchanged() {
         let id: String = redis::cmd("XADD").arg("s").arg("*").arg(field).arg(&value).query(&mut client).unwrap();
         expected.push((id, vec![field.as_bytes().to_vec(), value]));
     }
+
     type BinaryEntries = Vec<(String, Vec<Vec<u8>>)>;
     assert!(call::<BinaryEntries>(&mut client, "XRANGE s - +") == expected);
     expected.reverse();
     assert!(call::<BinaryEntries>(&mut client, "XREVRANGE s + -") == expected);
+
     assert_eq!(call::<i64>(&mut client, "XLEN s"), 300);
     assert_eq!(call::<String>(&mut client, "OBJECT ENCODING s"), "stream");
     assert_eq!(call::<String>(&mut client, "TYPE s"), "stream");
@@ -116,6 +119,7 @@ fn waiting_consumers_get_one_entry_each_in_order_of_arrival() {
     let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     call::<()>(&mut client, "XGROUP CREATE s g $ MKSTREAM");
+
     let mut consumers: Vec<_> = (0..3).map(|_| node.connect()).collect();
     for (already, consumer) in consumers.iter_mut().enumerate() {
         send_and_wait_until_blocked(
@@ -125,10 +129,12 @@ fn waiting_consumers_get_one_entry_each_in_order_of_arrival() {
             already,
         );
     }
+
     for (id, consumer) in (1..).zip(&mut consumers) {
         call::<String>(&mut client, &format!("XADD s {id} f v"));
         assert_eq!(receive_as::<XreadReply>(consumer), single_entry_reply("s", &format!("{id}-0"), &["f", "v"]));
     }
+
     assert_eq!(call::<i64>(&mut client, "XACK s g 1-0 2-0"), 2);
     let (pending, _, _, _): (i64, String, String, Value) = call(&mut client, "XPENDING s g");
     assert_eq!(pending, 1);
@@ -139,6 +145,7 @@ fn waiting_consumer_gets_an_error_if_its_group_is_gone() {
     let node = NodeProcess::start_standalone(&[]);
     let mut client = node.connect();
     let mut consumer = node.connect();
+
     for (end, error) in [
         ("XGROUP DESTROY s g", "NOGROUP"),
         ("DEL s", "NOGROUP"),
@@ -162,8 +169,10 @@ fn waiting_consumer_gets_an_error_if_its_group_is_gone() {
 fn every_entry_is_delivered_once_with_many_threads() {
     const PRODUCER_CONSUMER_PAIRS: usize = 4;
     const ENTRIES_PER_PRODUCER: usize = 300;
+
     let node = NodeProcess::start_standalone(&[]);
     call::<()>(&mut node.connect(), "XGROUP CREATE s g $ MKSTREAM");
+
     let delivered: Vec<String> = std::thread::scope(|scope| {
         let consumers: Vec<_> = (0..PRODUCER_CONSUMER_PAIRS)
             .map(|number| {
@@ -175,6 +184,7 @@ fn every_entry_is_delivered_once_with_many_threads() {
                 })
             })
             .collect();
+
         for _ in 0..PRODUCER_CONSUMER_PAIRS {
             let mut client = node.connect();
             scope.spawn(move || {
@@ -183,6 +193,7 @@ fn every_entry_is_delivered_once_with_many_threads() {
         }
         consumers.into_iter().flat_map(|consumer| consumer.join().expect("a thread that ends")).collect()
     });
+
     let distinct: std::collections::HashSet<&String> = delivered.iter().collect();
     assert_eq!(
         (delivered.len(), distinct.len()),
@@ -209,9 +220,11 @@ fn dump_copy_and_rename_keep_groups_and_ids() {
         call::<Value>(&mut client, line);
     }
     call::<XreadReply>(&mut client, "XREADGROUP GROUP g c COUNT 1 STREAMS s >");
+
     let payload: Vec<u8> = call(&mut client, "DUMP s");
     redis::cmd("RESTORE").arg("restored").arg(0).arg(&payload).exec(&mut client).unwrap();
     assert_eq!(call::<i64>(&mut client, "COPY s copied"), 1);
+
     let original = xinfo_fields(&mut client, "XINFO STREAM s FULL");
     assert_eq!(original["last-generated-id"], Value::BulkString(b"3-0".to_vec()));
     call::<()>(&mut client, "RENAME s renamed");
@@ -231,6 +244,7 @@ fn lag_counts_the_entries_that_a_group_has_not_read() {
         let groups: Vec<HashMap<String, Value>> = call(&mut client, "XINFO GROUPS s");
         (groups[0]["entries-read"].clone(), groups[0]["lag"].clone())
     };
+
     assert_eq!(lag("PING"), (Value::Nil, Value::Int(5)));
     assert_eq!(lag("XREADGROUP GROUP g c COUNT 2 STREAMS s >"), (Value::Int(2), Value::Int(3)));
     assert_eq!(lag("XDEL s 4"), (Value::Int(2), Value::Nil));
@@ -245,6 +259,7 @@ fn events_are_those_of_valkey() {
     call::<()>(&mut client, "CONFIG SET notify-keyspace-events Et");
     let mut events = listener.as_pubsub();
     events.psubscribe("__keyevent@0__:*").unwrap();
+
     for line in [
         "XADD s 1 f v",
         "XADD s MAXLEN 1 2 f v",
@@ -261,6 +276,7 @@ fn events_are_those_of_valkey() {
     ] {
         call::<Value>(&mut client, line);
     }
+
     let expected = [
         "xadd",
         "xadd",
@@ -285,6 +301,7 @@ fn scan_finds_streams_by_their_type() {
     let mut client = node.connect();
     call::<String>(&mut client, "XADD s 1 f v");
     call::<()>(&mut client, "SET text v");
+
     let mut cursor = "0".to_owned();
     let mut found = Vec::new();
     loop {
@@ -295,6 +312,7 @@ fn scan_finds_streams_by_their_type() {
             break;
         }
     }
+
     assert_eq!(found, ["s"]);
     assert!(expect_error(&mut client, "SORT s").contains("WRONGTYPE"));
 }

@@ -49,6 +49,7 @@ fn set_with_get_always_returns_the_old_value() {
 fn overflowing_ttl_is_refused() {
     let node = NodeProcess::start_standalone(&[]);
     let connection = &mut node.connect();
+
     for ttl in ["EX 0", "PX -1", "EX 9223372036854775", "PX 9223372036854775807", "EXAT 9223372036854775807"] {
         assert!(
             expect_error(connection, &format!("SET k v {ttl}")).contains("invalid expire time in 'set' command"),
@@ -57,6 +58,7 @@ fn overflowing_ttl_is_refused() {
     }
     assert!(expect_error(connection, "SETEX k 0 v").contains("invalid expire time in 'setex' command"));
     assert!(expect_error(connection, "PSETEX k -5 v").contains("invalid expire time in 'psetex' command"));
+
     call::<()>(connection, "SET k v");
     assert!(expect_error(connection, "GETEX k EX 0").contains("invalid expire time in 'getex' command"));
     assert!(expect_error(connection, "SET k v EX 1.5").contains("not an integer"));
@@ -130,13 +132,16 @@ fn ranges_count_from_both_ends() {
 fn strings_grow_by_appending_and_overwriting_up_to_their_limit() {
     let node = NodeProcess::start_standalone(&[]);
     let connection = &mut node.connect();
+
     assert_eq!(call_for_integer(connection, "APPEND k abc"), 3);
     assert_eq!(call_for_integer(connection, "SETRANGE k 5 xyz"), 8);
     let value: Vec<u8> = call(connection, "GET k");
     assert_eq!(value, b"abc\0\0xyz");
+
     let long = "x".repeat(40_000);
     assert_eq!(call_for_integer(connection, &format!("APPEND k {long}")), 40_008);
     assert_eq!(call_for_text(connection, "GETRANGE k 5 8"), Some("xyzx".into()));
+
     assert!(expect_error(connection, "SETRANGE k 536870911 ab").contains("maximum allowed size"));
     assert!(expect_error(connection, "SETRANGE k 9223372036854775807 a").contains("maximum allowed size"));
     assert!(expect_error(connection, "SETRANGE k -1 a").contains("offset is out of range"));
@@ -222,14 +227,17 @@ fn bitfield_returns_null_for_an_overflow_with_fail() {
 fn hyperloglogs_count_distinct_elements() {
     let node = NodeProcess::start_standalone(&[]);
     let connection = &mut node.connect();
+
     assert_eq!(call_for_integer(connection, "PFADD a x y z"), 1);
     assert_eq!(call_for_integer(connection, "PFADD a x y z"), 0);
     assert_eq!(call_for_integer(connection, "PFADD b z 1"), 1);
     assert_eq!(call_for_integer(connection, "PFCOUNT a"), 3);
     assert_eq!(call_for_integer(connection, "PFCOUNT a b missing"), 4);
+
     call::<()>(connection, "PFMERGE c a b");
     call::<()>(connection, "PFMERGE empty");
     assert_eq!((call_for_integer(connection, "PFCOUNT c"), call_for_integer(connection, "PFCOUNT empty")), (4, 0));
+
     call::<()>(connection, "SET text abc");
     assert!(expect_error(connection, "PFCOUNT text").contains("WRONGTYPE"));
     assert!(expect_error(connection, "PFMERGE a text").contains("WRONGTYPE"));
@@ -264,6 +272,7 @@ fn deletions_and_set_compare_the_value() {
 fn increx_returns_the_value_and_the_applied_increment() {
     let node = NodeProcess::start_standalone(&[]);
     let mut wire = node.connect_raw();
+
     wire.assert_reply("INCREX n XX|INCREX n BYINT 5 EXAT 9000000000|INCREX n", "*2|$-1|:0|*2|:5|:5|*2|:6|:1|");
     wire.assert_reply(
         "INCREX n NX EX 1|INCREX n BYINT 9223372036854775807|EXPIRETIME n",

@@ -95,12 +95,14 @@ fn long_values_arrive_whole_in_both_directions() {
     let secured = start_without_client_auth();
     let mut wire = secured.connect();
     let value: Vec<u8> = (0..=250).cycle().take(LONG_VALUE_LEN).collect();
+
     wire.send_bytes(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${LONG_VALUE_LEN}\r\n").as_bytes());
     wire.send_bytes(&value);
     wire.send_bytes(b"\r\n");
     let mut line = String::new();
     wire.reader().read_line(&mut line).unwrap();
     assert_eq!(line, "+OK\r\n");
+
     // Send all four GETs before reading any reply, so that the socket fills up and the node has to wait.
     wire.send_bytes(&b"GET k\r\n".repeat(4));
     for _ in 0..4 {
@@ -111,6 +113,7 @@ fn long_values_arrive_whole_in_both_directions() {
         wire.reader().read_exact(&mut received).unwrap();
         assert!(received[..LONG_VALUE_LEN] == value && received.ends_with(b"\r\n"));
     }
+
     assert_eq!(wire.query_line("PING"), "+PONG");
 }
 
@@ -119,10 +122,12 @@ fn records_may_arrive_in_single_bytes_and_with_new_keys() {
     let secured = start_without_client_auth();
     let mut wire = secured.connect();
     wire.transport().sock.set_nodelay(true).unwrap();
+
     let mut hello = Vec::new();
     wire.transport().conn.write_tls(&mut hello).unwrap();
     hello.iter().for_each(|byte| wire.transport().sock.write_all(&[*byte]).unwrap());
     assert_eq!(wire.query_line("SET k v"), "+OK");
+
     for _ in 0..3 {
         wire.transport().conn.refresh_traffic_keys().unwrap();
         wire.transport().conn.writer().write_all(b"STRLEN k\r\n").unwrap();
@@ -131,6 +136,7 @@ fn records_may_arrive_in_single_bytes_and_with_new_keys() {
             wire.transport().conn.write_tls(&mut records).unwrap();
         }
         records.iter().for_each(|byte| wire.transport().sock.write_all(&[*byte]).unwrap());
+
         let mut line = String::new();
         wire.reader().read_line(&mut line).unwrap();
         assert_eq!(line, ":1\r\n");
@@ -144,10 +150,12 @@ fn clients_need_a_certificate_unless_the_settings_say_otherwise() {
     let strangers = Certificates::new();
     strangers.issue_certificate("client");
     fs::copy(secured.certificates.path("ca.crt"), strangers.path("ca.crt")).unwrap();
+
     let answers = |certificates: &Certificates, name| {
         let config = certificates.client_config(&[&TLS12, &TLS13], name);
         connect_with(secured.tls_port(), config).try_query_line("PING").is_ok()
     };
+
     let mut admin = secured.node.connect();
     for (setting, without, with_valid, with_foreign) in
         [("yes", false, true, false), ("optional", true, true, false), ("no", true, true, true)]
@@ -157,6 +165,7 @@ fn clients_need_a_certificate_unless_the_settings_say_otherwise() {
         assert_eq!(answers(&secured.certificates, Some("client")), with_valid, "{setting}");
         assert_eq!(answers(&strangers, Some("client")), with_foreign, "{setting}");
     }
+
     let authorities = ["tls-ca-cert-file", "", "tls-ca-cert-dir", &secured.certificates.path("")];
     redis::cmd("CONFIG").arg("SET").arg(&authorities).arg(&["tls-auth-clients", "yes"]).exec(&mut admin).unwrap();
     assert!(answers(&secured.certificates, Some("client")) && !answers(&secured.certificates, None));
@@ -208,13 +217,16 @@ fn settings_that_cannot_be_used_are_refused() {
         let outcome: redis::RedisResult<()> = redis::cmd("CONFIG").arg(&["SET", name, value]).query(&mut admin);
         outcome.map_err(|error| error.detail().unwrap_or_default().to_owned())
     };
+
     let refusal = set("tls-cert-file", "/nowhere/node.crt").unwrap_err();
     assert!(refusal.contains("Unable to update TLS configuration: /nowhere/node.crt: No such file"), "{refusal}");
     let refusal = set("tls-key-file", &secured.certificates.path("ca.crt")).unwrap_err();
     assert!(refusal.contains("holds no private key"), "{refusal}");
+
     secured.certificates.issue_certificate("other");
     let refusal = set("tls-key-file", &secured.certificates.path("other.key")).unwrap_err();
     assert!(refusal.contains("not the key of the certificate"), "{refusal}");
+
     assert_eq!(set("tls-protocols", "TLSv1.2"), Ok(()));
     let only_13 = secured.certificates.client_config(&[&TLS13], None);
     assert!(connect_with(secured.tls_port(), only_13).try_query_line("PING").is_err());
@@ -229,11 +241,13 @@ fn without_a_plain_port_only_tls_is_served() {
     let secured = TlsNode::start(&["--tls-auth-clients", "no", "--port", "0", "--unixsocket", socket]);
     assert!(!secured.node.log().contains("cluster clients are redirected"), "{}", secured.node.log());
     assert_eq!(secured.node.port(), secured.tls_port());
+
     let mut wire = secured.connect();
     wire.send_bytes(b"CONFIG GET port\r\nQUIT\r\n");
     let mut reply = String::new();
     wire.reader().read_to_string(&mut reply).expect("an orderly end");
     assert_eq!(reply, "*2\r\n$4\r\nport\r\n$1\r\n0\r\n+OK\r\n");
+
     let status = Command::new(env!("CARGO_BIN_EXE_rondache")).args(["status", "--node", socket]).output().unwrap();
     assert!(status.status.success(), "{status:?}");
 }
@@ -260,12 +274,14 @@ fn cluster_clients_get_the_ports_of_their_kind() {
     let secured = start_without_client_auth();
     let with_tls = secured.port_logged_after("cluster clients with TLS are redirected on ");
     let plain = secured.port_logged_after("cluster clients are redirected on ");
+
     let mut wire = secured.connect();
     wire.send_bytes(b"RONDACHE SLOTS\r\nQUIT\r\n");
     let mut listed = String::new();
     wire.reader().read_to_string(&mut listed).expect("an orderly end");
     assert!(listed.contains(&format!(":{with_tls}\r\n")) && !listed.contains(&format!(":{plain}\r\n")), "{listed}");
     assert!(listed.contains(&format!("\r\n{}\r\n", secured.tls_port())), "the main port: {listed}");
+
     let mut stream = TcpStream::connect(("127.0.0.1", secured.node.port())).unwrap();
     stream.write_all(b"RONDACHE SLOTS\r\n").unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
@@ -294,6 +310,7 @@ fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
     let mut reader = secured.connect();
     assert_eq!(loader.query_line("SHIELD SET page: WAIT 30s"), "+OK");
     assert_eq!((loader.query_line("GET page:1"), reader.query_line("PING")), ("$-1".to_owned(), "+PONG".to_owned()));
+
     // Send the GET and TLS's `close_notify` in one write, and leave the TCP connection open.
     let connection = &mut reader.transport().conn;
     connection.writer().write_all(b"GET page:1\r\n").unwrap();
@@ -303,6 +320,7 @@ fn client_that_ends_while_its_read_is_held_does_not_stop_its_thread() {
         connection.write_tls(&mut records).unwrap();
     }
     reader.transport().sock.write_all(&records).unwrap();
+
     let mut reply = String::new();
     reader.reader().read_to_string(&mut reply).expect("an orderly end");
     assert_eq!((reply.as_str(), loader.query_line("PING").as_str()), ("$-1\r\n", "+PONG"));
@@ -316,6 +334,7 @@ fn certificate_logs_in_the_user_that_it_names() {
         call::<()>(&mut admin, &format!("ACL SETUSER {user} +ping"));
     }
     call::<()>(&mut admin, "CONFIG SET requirepass hush");
+
     for (field, name, reply) in [
         ("off", "app", "-NOAUTH"),
         ("CN", "app", "-NOPERM User app "),
@@ -333,6 +352,7 @@ fn certificate_logs_in_the_user_that_it_names() {
             assert_eq!(wire.transport().conn.handshake_kind(), Some(kind));
         }
     }
+
     assert!(call::<String>(&mut admin, "INFO stats").contains("acl_access_denied_tls_cert:6\r\n"));
 }
 
@@ -355,6 +375,7 @@ fn settings_choose_the_cipher_suite() {
     let mut admin = secured.node.connect();
     let aes_128 = CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256;
     let chacha = CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256;
+
     for (setting, version, suite) in [
         ("tls-ciphersuites TLS_CHACHA20_POLY1305_SHA256", &TLS13, CipherSuite::TLS13_CHACHA20_POLY1305_SHA256),
         ("tls-ciphers DEFAULT:!MEDIUM:-AES256", &TLS12, aes_128),
@@ -368,6 +389,7 @@ fn settings_choose_the_cipher_suite() {
         assert_eq!(wire.query_line("PING"), "+PONG");
         assert_eq!(wire.transport().conn.negotiated_cipher_suite().unwrap().suite(), suite, "{setting}");
     }
+
     assert!(expect_error(&mut admin, "CONFIG SET tls-ciphers AES128-SHA256").contains("no supported cipher suite"));
 }
 
@@ -399,6 +421,7 @@ fn encrypted_key_needs_its_password() {
     let encrypted = key.encrypt_with_params(scheme, "hush").unwrap();
     let path = secured.certificates.path("encrypted.key");
     fs::write(&path, encrypted.to_pem("ENCRYPTED PRIVATE KEY", pkcs8::LineEnding::LF).unwrap()).unwrap();
+
     let mut admin = secured.node.connect();
     let set = |password| format!("CONFIG SET tls-key-file {path} tls-key-file-pass {password}");
     assert!(expect_error(&mut admin, &set("wrong")).contains("tls-key-file-pass does not open"));
@@ -412,6 +435,7 @@ fn tools_verify_the_node_and_log_in() {
     let secured = TlsNode::start(&["--user", "default off", "--user", "operator on >hush +@all"]);
     let own = &secured.certificates;
     let foreign = Certificates::new();
+
     let run = |tool: &str, authority: &Certificates, name: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rondache"));
         command.args([tool, "--node", &format!("127.0.0.1:{}", secured.tls_port()), "--tls", "--sni", name]);
@@ -419,6 +443,7 @@ fn tools_verify_the_node_and_log_in() {
         let output = command.args(["--cert", &own.path("node.crt"), "--key", &own.path("node.key")]).output().unwrap();
         if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
     };
+
     assert!(run("status", &foreign, "localhost").unwrap_err().contains("invalid peer certificate"));
     assert!(run("status", own, "other").unwrap_err().contains("invalid peer certificate"));
     for tool in ["status", "weight"] {
@@ -442,9 +467,11 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
     const FLOOD_CONNECTIONS: usize = 5000;
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+
     let secured = start_without_client_auth();
     let mut wire = secured.connect();
     assert_eq!(wire.query_line("PING"), "+PONG");
+
     // Send only the ClientHello of each handshake. That is cheap for the test, but makes the node do its expensive part
     // of the handshake.
     let mut hello = Vec::new();
@@ -459,6 +486,7 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
         let streams: Vec<TcpStream> = (0..FLOOD_CONNECTIONS).map(begin).collect();
         streams.iter().for_each(|mut stream| stream.read_exact(&mut [0; 5]).expect("the node's first message"));
     });
+
     let mut delays = Vec::new();
     while !flood.is_finished() {
         let asked = Instant::now();
@@ -466,6 +494,7 @@ fn flood_of_handshakes_does_not_delay_connected_clients() {
         delays.push(asked.elapsed());
     }
     flood.join().unwrap();
+
     delays.sort_unstable();
     let p99 = delays[delays.len() * 99 / 100];
     eprintln!("{} replies during the flood, p99 {p99:?}", delays.len());

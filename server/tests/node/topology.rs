@@ -61,11 +61,13 @@ fn only_the_redirect_port_has_the_rules_of_redis_cluster() {
     let node = NodeProcess::start_standalone(&[]);
     let mut main = node.connect();
     let mut redirecting = connect_to_redirect_port(&node);
+
     assert_eq!(command_from_line("MSET a 1 b 2").query(&mut main), Ok("OK".to_owned()));
     let refused = command_from_line("MGET a b").query::<Vec<String>>(&mut redirecting).unwrap_err();
     assert_eq!(refused.code(), Some("CROSSSLOT"));
     assert_eq!(command_from_line("GET b").query(&mut redirecting), Ok("2".to_owned()));
     assert!(command_from_line("SELECT 1").query::<()>(&mut redirecting).is_err());
+
     let mode = |connection: &mut redis::Connection| {
         let info: String = command_from_line("INFO server").query(connection).unwrap();
         info.lines().find_map(|line| line.strip_prefix("redis_mode:").map(str::to_owned))
@@ -78,10 +80,12 @@ fn main_port_looks_like_one_redis() {
     let node = NodeProcess::start_standalone(&[]);
     let port = node.configured_addr("redirect-listen").port();
     let refusal = format!("-ERR This instance has cluster support disabled. Cluster clients connect to port {port}");
+
     let mut main = node.connect_raw();
     for line in ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "CLUSTER INFO", "ASKING"] {
         assert_eq!(main.query_line(line), refusal, "{line}");
     }
+
     main.assert_reply("CONFIG GET cluster-enabled", "*2|$15|cluster-enabled|$2|no|");
     assert!(main.query_text("INFO").contains("cluster_enabled:0"));
     assert!(
@@ -90,6 +94,7 @@ fn main_port_looks_like_one_redis() {
             .unwrap()
             .contains("cluster_enabled:1")
     );
+
     let slots: Vec<(u16, u16, SlotNode)> = command_from_line("RONDACHE SLOTS").query(&mut node.connect()).unwrap();
     assert_eq!(slots[0].2.1, port);
 }
@@ -108,8 +113,10 @@ fn admin_port_serves_all_paths() {
     let node = NodeProcess::start_standalone(&[]);
     command_from_line("SET k v").exec(&mut node.connect()).unwrap();
     let port = node.configured_addr("admin-listen").port();
+
     assert!(http_get(port, "/livez").starts_with("HTTP/1.1 200 OK"));
     assert!(http_get(port, "/readyz").ends_with("ready\n"));
+
     let metrics = http_get(port, "/metrics");
     for line in [
         "rondache_commands_total{command=\"set\"} 1",
@@ -119,6 +126,7 @@ fn admin_port_serves_all_paths() {
     ] {
         assert!(metrics.lines().any(|known| known == line), "no {line} in {metrics}");
     }
+
     let cluster = http_get(port, "/cluster");
     assert!(cluster.contains("application/json") && cluster.contains("\"slots_owned\":16384"), "{cluster}");
     assert!(http_get(port, "/nothing").starts_with("HTTP/1.1 404"));
@@ -166,8 +174,10 @@ fn status_fails_at_a_node_without_a_cluster() {
 fn tools_stop_waiting_at_their_timeout() {
     let cluster = ClusterProcess::start(2, &["--suspicion-timeout", "60s"]);
     cluster.nodes[1].freeze();
+
     let frozen = run_cli_tool(cluster.nodes[1].port(), "status", &["--wait", "--timeout=1s"]);
     assert!(String::from_utf8_lossy(&frozen.stderr).contains("has not replied"), "{frozen:?}");
+
     let port = cluster.nodes[0].port();
     for output in [
         frozen,

@@ -131,6 +131,7 @@ fn reply_follows_all_earlier_invalidations() {
     let node = NodeProcess::start_standalone(&[]);
     let mut reader = connect_with_tracking(&node, "");
     let mut writer = node.connect_raw();
+
     // The invalidations are longer than the buffers of the sockets.
     let keys = Vec::from_iter((0..400).map(|number| format!("{number:04}").repeat(8000)));
     for key in &keys {
@@ -139,6 +140,7 @@ fn reply_follows_all_earlier_invalidations() {
     for key in &keys {
         writer.query(&["SET", key, "v"]);
     }
+
     reader.send("PING");
     assert_eq!(reader.read_until("+PONG|").matches("invalidate").count(), keys.len());
 }

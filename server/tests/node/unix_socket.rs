@@ -18,13 +18,16 @@ fn socket_has_its_mode_and_replaces_that_of_a_dead_node() {
     let path = dir.path().join("node.sock");
     let path = path.to_str().unwrap();
     let args = ["--unixsocket", path, "--unixsocketperm", "700"];
+
     let node = NodeProcess::start_standalone(&args);
     assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o700);
     assert_eq!(query_unix_socket(path, "PING"), "+PONG");
+
     let second =
         Command::new(env!("CARGO_BIN_EXE_rondache")).args(["--listen", "127.0.0.1:0"]).args(args).output().unwrap();
     let told = String::from_utf8_lossy(&second.stderr);
     assert!(!second.status.success() && told.contains(&format!("cannot listen on {path}: Address already in use")));
+
     // This kills the process, which leaves its socket file behind.
     drop(node);
     let _node = NodeProcess::start_standalone(&args);

@@ -161,6 +161,7 @@ fn a_scan_visits_every_member_of_a_large_set() {
         added.arg(number).arg(format!("member:{number}"));
     }
     assert_eq!(added.query::<i64>(&mut connection).unwrap(), 1000);
+
     let mut cursor = 0;
     let mut seen = std::collections::BTreeSet::new();
     loop {
@@ -172,6 +173,7 @@ fn a_scan_visits_every_member_of_a_large_set() {
             break;
         }
     }
+
     assert_eq!(seen.len(), 1000);
 }
 

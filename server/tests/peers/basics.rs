@@ -25,6 +25,7 @@ fn pipelined_requests_for_several_nodes_are_answered_in_order() {
         let lines: Vec<String> = (0..300).map(|number| format!("SET p{number} v{number}")).collect();
         client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         client.expect(&"+OK\r\n".repeat(300));
+
         let lines: Vec<String> = (0..300).map(|number| format!("GET p{number}")).collect();
         client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         for number in 0..300 {
@@ -39,6 +40,7 @@ fn remote_requests_use_the_clients_database_and_protocol() {
     let cluster = Cluster::start(2);
     let mut client = cluster.connect(0);
     let key = cluster.key_owned_by(1, 0);
+
     client.send_all(&[
         &format!("SET {key} zero"),
         "SELECT 3",
@@ -48,6 +50,7 @@ fn remote_requests_use_the_clients_database_and_protocol() {
         &format!("GET {key}"),
     ]);
     client.expect("+OK\r\n+OK\r\n$-1\r\n+PONG\r\n+OK\r\n$4\r\nzero\r\n");
+
     client.send_all(&["HELLO 3"]);
     while client.read_line() != "$7" {}
     while client.read_line() != "*0" {}
@@ -125,6 +128,7 @@ fn long_replies_of_several_nodes_keep_their_order() {
     for (key, value) in keys.iter().zip(&values) {
         client.assert_reply(&format!("SET {key} {value}"), "+OK\r\n");
     }
+
     for order in [[0, 1, 2], [1, 0, 2], [0, 2, 1], [2, 0, 0]] {
         let lines: Vec<String> = order.iter().map(|at| format!("GET {}", keys[*at])).collect();
         client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
@@ -147,18 +151,21 @@ fn merged_reads_see_their_own_writes_and_are_counted() {
     let mut client = cluster.connect(0);
     let key = cluster.key_owned_by(1, 0);
     let get = format!("GET {key}");
+
     for value in 0..10 {
         client.send_all(&[&format!("SET {key} {value}"), &get, &get, &get, &format!("INCR {key}"), &get, "PING"]);
         let old = format!("$1\r\n{value}\r\n").repeat(3);
         let next = (value + 1).to_string();
         client.expect(&format!("+OK\r\n{old}:{next}\r\n${}\r\n{next}\r\n+PONG\r\n", next.len()));
     }
+
     let count = |at, field: &str| {
         let info = cluster.connect(at).query_text("INFO stats");
         info.lines()
             .find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse::<u64>().ok())
             .expect("a number")
     };
+
     let began = std::time::Instant::now();
     while count(0, "keyspace_hits") + count(1, "keyspace_hits") != 40 {
         assert!(began.elapsed().as_secs() < 10, "the merged reads were not counted");

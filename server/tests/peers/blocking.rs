@@ -102,6 +102,7 @@ fn reader_gets_entries_that_came_while_its_slot_moved() {
         let mut waits = cluster.connect(0);
         waits.send_all(&[&format!("XREAD BLOCK 0 STREAMS other{{{key}}} {key} $ $")]);
         cluster.wait_for_blocked(from);
+
         // Change the owner on one node at a time, so that the entry is added at the new owner while the reader still
         // waits at the old one. This test cluster moves no keys.
         cluster.set_owner_at_node(to, slot, to);
@@ -120,12 +121,15 @@ fn consumer_waits_on_at_the_slots_next_owner() {
         let create = format!("XGROUP CREATE {key} g $ MKSTREAM");
         let mut waits = cluster.connect(0);
         waits.assert_reply(&create, "+OK\r\n");
+
         waits.send_all(&[&format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >")]);
         cluster.wait_for_blocked(from);
+
         cluster.set_owner_at_node(to, slot, to);
         cluster.connect(to).assert_reply(&create, "+OK\r\n");
         cluster.set_owner_at_node(from, slot, to);
         cluster.wait_for_blocked(to);
+
         cluster.connect(1).assert_reply(&format!("XADD {key} 7 f v"), "$3\r\n7-0\r\n");
         waits.expect(&expected_xread_reply(&key, "7-0", "v"));
     }
@@ -137,13 +141,16 @@ fn pop_over_several_slots_takes_one_element_of_the_first_key_that_has_any() {
     let mut waits = cluster.connect(0);
     let mut other = cluster.connect(0);
     let popped = |key: &str| format!("*2\r\n$1\r\n{key}\r\n$1\r\nv\r\n");
+
     other.send_all(&["RPUSH b v", "RPUSH c v"]);
     other.expect(":1\r\n:1\r\n");
     waits.send_all(&["PING", "BRPOP a c b 0", "BRPOP a c b 0", "BRPOP a c b 0.02", "BRPOP b c a 0", "PING"]);
     waits.expect(&format!("+PONG\r\n{}{}*-1\r\n", popped("c"), popped("b")));
+
     other.assert_reply("RPUSH a v", ":1\r\n");
     waits.expect(&format!("{}+PONG\r\n", popped("a")));
     assert!(waits.query_line("BZPOPMIN a b soon").starts_with("-ERR timeout"));
+
     let id = waits.query_line("CLIENT ID");
     waits.send_all(&["BZPOPMIN a b 0"]);
     while other.query_line(&format!("CLIENT UNBLOCK {} ERROR", id.trim_start_matches(':'))) != ":1" {}
@@ -158,11 +165,13 @@ fn client_that_ends_before_its_earlier_replies_are_sent_pops_nothing() {
     let mut client = cluster.connect(0);
     let mut other = cluster.connect(0);
     let slot = slot_of(key.as_bytes());
+
     client.send("PING");
     client.transport().peek(&mut [0]).expect("a reply, which stays unread so that the connection is reset");
     cluster.set_route(0, slot, Route::Parked);
     client.send(&format!("GET {key}|BLPOP {list} 0"));
     cluster.wait_for_blocked(0);
+
     drop(client);
     cluster.assign_slot(slot, 1);
     assert!((0..100_000).any(|_| other.query_text("CLIENT LIST TYPE normal").lines().count() == 1));

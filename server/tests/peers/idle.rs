@@ -36,6 +36,7 @@ fn activity_wakes_tasks_and_threads_that_are_just_going_to_sleep() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let of_rounds = node.clone();
     runtime.spawn(async move { of_rounds.run_idle_timer().await });
+
     for turn in 0..200 {
         make_idle(&node);
         let (done, woken) = mpsc::channel();
@@ -49,6 +50,7 @@ fn activity_wakes_tasks_and_threads_that_are_just_going_to_sleep() {
             while of_thread.0.activity.park_if_idle() {}
             of_thread.1.send(())
         });
+
         (0..turn % 4).for_each(|_| thread::yield_now());
         node.stay_awake();
         (0..2).for_each(|_| woken.recv_timeout(WAKE_TIMEOUT).unwrap());
@@ -81,16 +83,19 @@ fn deadline_of_a_key_wakes_an_idle_node() {
     let formed = FormedCluster::start_single_node(|_| {});
     let node = formed.nodes[0].node();
     let mut client = formed.connect(0);
+
     node.housekeeping.pause(true);
     let deadline_ms = clock::unix_ms() + 2 * EXPIRES_SOON_MS;
     client.assert_reply(&format!("SET k v PXAT {deadline_ms}"), "+OK|");
     wait_for_idle_state(&formed, true);
+
     for (before_ms, is_soon) in [(EXPIRES_SOON_MS + 1, false), (EXPIRES_SOON_MS, true)] {
         let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(deadline_ms - before_ms));
         let mut sweeper = Sweeper::default();
         // Sweep all shards twice, because the sweeper skips a shard that happens to be locked.
         assert_eq!((0..2 * SHARDS).any(|_| sweeper.step(&mut ks).expires_soon), is_soon);
     }
+
     node.housekeeping.pause(false);
     wait_for_idle_state(&formed, false);
 }

@@ -43,10 +43,12 @@ fn incomplete_divided_write_reports_whether_anything_was_executed() {
     let park = |key: &str| (0..3).for_each(|at| cluster.set_route(at, slot_of(key.as_bytes()), Route::Parked));
     let mut client = cluster.connect(0);
     client.assert_reply(&format!("SET {mine} 1"), "+OK\r\n");
+
     [&b, &c].into_iter().for_each(|key| park(key));
     for nothing in [format!("MSET {b} 1 {c} 1"), format!("DEL {c} {b}")] {
         assert!(client.query_line(&nothing).starts_with("-TRYAGAIN "), "{nothing}");
     }
+
     assert!(client.query_line(&format!("DEL {b} {mine}")).starts_with("-UNKNOWN "));
     client.assert_reply(&format!("GET {mine}"), "$-1\r\n");
     assert!(client.query_line(&format!("MSET {mine} 2 {c} 2")).starts_with("-UNKNOWN "));
@@ -82,11 +84,13 @@ fn scans_and_flushes_include_every_node() {
     for number in 0..100 {
         client.assert_reply(&format!("SET w{number} 1"), "+OK\r\n");
     }
+
     client.assert_reply("DBSIZE", ":100\r\n");
     assert_eq!(other.query_line("KEYS w*"), "*100");
     (0..200).for_each(|_| drop(other.read_line()));
     assert!(client.query_line("RANDOMKEY").starts_with('$'));
     client.read_line();
+
     client.send_all(&["SELECT 1", "FLUSHDB", "SELECT 0", "DBSIZE", "FLUSHALL", "DBSIZE"]);
     client.expect("+OK\r\n+OK\r\n+OK\r\n:100\r\n+OK\r\n:0\r\n");
     other.assert_reply("RANDOMKEY", "$-1\r\n");
@@ -96,6 +100,7 @@ fn scans_and_flushes_include_every_node() {
 fn scan_through_rotating_nodes(cluster: &Cluster, mut between: impl FnMut(usize)) -> Vec<String> {
     let mut keys = Vec::new();
     let mut cursor = "0".to_owned();
+
     for call in 0.. {
         let mut client = cluster.connect(call % cluster.nodes.len());
         assert_eq!(client.query_line(&format!("SCAN {cursor} COUNT 10")), "*2");
@@ -106,6 +111,7 @@ fn scan_through_rotating_nodes(cluster: &Cluster, mut between: impl FnMut(usize)
             client.read_line();
             keys.push(client.read_line());
         }
+
         if cursor == "0" {
             break;
         }
@@ -142,6 +148,7 @@ fn info_counts_the_same_keys_as_dbsize() {
             (0..).map(|key: u32| key.to_string()).find(|key| cluster.owner(slot_of(key.as_bytes())) == Some(owner));
         client.assert_reply(&format!("SET {} v EX 100", key.unwrap()), "+OK\r\n");
     }
+
     for at in 0..3 {
         cluster.wait_until("all have reported", |cluster| cluster.connect(at).query_text("INFO").contains("keys=3"));
         let mut client = cluster.connect(at);
@@ -150,6 +157,7 @@ fn info_counts_the_same_keys_as_dbsize() {
             "INFO keyspace",
             "$71\r\n# Keyspace\r\ndb0:keys=3,expires=3,avg_ttl=0,keys_with_volatile_items=0\r\n\r\n",
         );
+
         client.send_all(&["INFO", "HELLO 3", "INFO", "ECHO end"]);
         let lines: Vec<String> = std::iter::from_fn(|| Some(client.read_line()).filter(|line| line != "end")).collect();
         assert_eq!(
@@ -158,6 +166,7 @@ fn info_counts_the_same_keys_as_dbsize() {
             "{lines:?}"
         );
         assert_eq!(lines.iter().filter(|line| line.starts_with("used_memory:")).count(), 2, "{lines:?}");
+
         let mut redirected = cluster.connect_to_redirect_port(at);
         redirected.assert_reply("DBSIZE", ":1\r\n");
         redirected.assert_reply(
@@ -171,10 +180,12 @@ fn info_counts_the_same_keys_as_dbsize() {
 fn any_node_reports_the_hot_keys_of_all_nodes() {
     let cluster = Cluster::start(3);
     let keys = [0, 1, 2].map(|owner| cluster.key_owned_by(owner, 0));
+
     // The entry node merges the 40 reads of the hotter key, so that key's owner sees only one. The report must still
     // rank the key first.
     let reads = [vec![format!("STRLEN {}", keys[2]); 40], vec![format!("STRLEN {}", keys[1]); 8]].concat().join("|");
     keys.iter().for_each(|key| cluster.connect(0).assert_reply(&format!("SET {key} v"), "+OK|"));
+
     let mut reader = cluster.connect(1);
     let mut operator = cluster.connect(0);
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -188,6 +199,7 @@ fn any_node_reports_the_hot_keys_of_all_nodes() {
             break;
         }
     }
+
     operator.assert_reply("HOTKEYS RESET", "+OK\r\n");
     reader.assert_reply("HOTKEYS GET", "*0\r\n");
 }
@@ -211,6 +223,7 @@ fn msetex_is_split_unless_it_has_a_condition() {
 fn cluster_scan(options: &str, connect: impl Fn() -> Wire) -> BTreeSet<String> {
     let mut cursor = "0".to_owned();
     let mut keys = BTreeSet::new();
+
     for _ in 0..200 {
         let mut client = connect();
         assert_eq!(client.query_line(&format!("CLUSTERSCAN {cursor} {options}")), "*2");
@@ -235,11 +248,13 @@ fn clusterscan_visits_the_keys_of_all_nodes() {
             client.assert_reply(&format!("SELECT {db}"), "+OK\r\n");
             client
         };
+
         let mut client = connect();
         keys.iter().for_each(|key| client.assert_reply(&format!("SET {key} v"), "+OK\r\n"));
         assert_eq!(cluster_scan("COUNT 7", connect), keys);
         assert_eq!(cluster_scan("MATCH k1?", connect).len(), 10);
     }
+
     let of_slot = cluster_scan(&format!("SLOT {}", slot_of(b"k7")), || cluster.connect(0));
     assert_eq!(of_slot, ["k7".to_owned()].into());
     cluster.connect(0).assert_reply("CLUSTERSCAN 5", "-ERR Invalid cursor\r\n");

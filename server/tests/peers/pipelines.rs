@@ -66,6 +66,7 @@ fn generate_steps(rng: &mut Rng, keys: &[String], sha: &str) -> Vec<String> {
     let [queueable, others] =
         [QUEUEABLE_STEPS, NON_QUEUEABLE_STEPS].map(|all| rng.choose_multiple(all.iter().copied(), 4));
     let watched = &keys[rng.usize(..keys.len())];
+
     let step = |_| {
         let [first, second, other] = [&queueable, &queueable, &others].map(|from| from[rng.usize(..from.len())]);
         let mut step = match rng.u8(..8) {
@@ -74,11 +75,13 @@ fn generate_steps(rng: &mut Rng, keys: &[String], sha: &str) -> Vec<String> {
             3 | 4 => first.to_owned(),
             _ => other.to_owned(),
         };
+
         while step.contains('@') {
             step = step.replacen('@', &keys[rng.usize(..keys.len())], 1);
         }
         step.replace('^', watched).replace("<script>", SCRIPT).replace("<sha>", sha)
     };
+
     (0..16).map(step).collect()
 }
 
@@ -104,6 +107,7 @@ fn random_pipelines_get_the_replies_of_a_single_node() {
         let mut keys = (0..1000).map(|number| format!("{{{number}}}"));
         keys.find(|key| formed.owner(slot_of(key.as_bytes())) == Some(at)).expect("each node has slots")
     });
+
     let mut clients = [formed.connect(0), Wire::connect(single.addr())];
     let [sha, _] = clients.each_mut().map(|client| {
         client.assert_reply("ACL SETUSER app on >p ~* &* +@all -incr", "+OK|");
@@ -113,14 +117,17 @@ fn random_pipelines_get_the_replies_of_a_single_node() {
     formed.wait_until("all nodes know the user", |formed| {
         formed.nodes.iter().all(|node| node.node().settings.load().users.get("app").is_some())
     });
+
     let mut find_difference = |steps: &[String]| {
         let [found, expected] = clients.each_mut().map(|client| run_steps(client, steps, &keys));
         (found != expected).then(|| format!("{}\ncluster: {found:?}\nsingle:  {expected:?}", steps.join("|")))
     };
+
     let first_seed = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     for seed in (first_seed..).take(800) {
         let mut steps = generate_steps(&mut Rng::with_seed(seed), &keys, &sha);
         let Some(mut difference) = find_difference(&steps) else { continue };
+
         for at in (0..steps.len()).rev() {
             let removed = steps.remove(at);
             match find_difference(&steps) {
@@ -130,5 +137,6 @@ fn random_pipelines_get_the_replies_of_a_single_node() {
         }
         panic!("TEST_SEED={seed}, the entry node owns {}: {difference}", keys[0]);
     }
+
     single.shutdown();
 }

@@ -56,6 +56,7 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
     while !cluster.nodes[1].node().hub.broadcasts.has_peers() {
         std::thread::sleep(Duration::from_millis(1));
     }
+
     // A cluster client subscribes to keyspace events at every node, so each node sends it only its own events. A client
     // of the main port subscribes at one node, and must get the events of all nodes there.
     let redirect = |at: usize| Wire::connect(cluster.nodes[at].redirect_addrs()[0]);
@@ -67,8 +68,10 @@ fn a_keyspace_event_reaches_a_subscriber_once_on_either_port() {
         (0..9).for_each(|_| drop(listener.read_line()));
         listener.expect("$3\r\nend\r\n:2\r\n");
     }
+
     let key = cluster.key_owned_by(1, 0);
     cluster.connect(1).send_all(&[&format!("SET {key} v"), "PUBLISH end x"]);
+
     let event = format!(
         "*4\r\n$8\r\npmessage\r\n$11\r\n__keyevent*\r\n$18\r\n__keyevent@0__:set\r\n${}\r\n{key}\r\n",
         key.len()

@@ -39,6 +39,7 @@ fn pipeline_keeps_its_order_while_writes_wait_for_acknowledgements() {
             expected += &format!("+OK\r\n:{}\r\n$4\r\ne{number:03}\r\n", number + 1);
             expected += &format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{}\r\n:{}\r\n", number + 2, number + 3);
         }
+
         client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
         client.expect(&expected);
     }
@@ -96,6 +97,7 @@ fn longest_accepted_value_is_forwarded_and_replicated() {
     let key = formed.key_with_owner_and_replica(0, 1);
     let len = RequestLimits::BULK_LEN_CEILING;
     client.transport().set_read_timeout(Some(10 * rondache_test_kit::TEST_TIMEOUT)).unwrap();
+
     let reply = client.query(&["SET", &key, &"v".repeat(len)]).unwrap();
     assert!(reply.as_error().is_none(), "{reply:?}");
     client.assert_reply(&format!("WAIT 1 0|STRLEN {key}"), &format!(":1|:{len}|"));
@@ -132,18 +134,22 @@ fn write_waits_for_the_replacement_of_a_dead_replica() {
         require_one_write_ack(settings);
         settings.cluster.request_deadline_ms = 60_000;
     });
+
     let watched = formed.key_with_owner_and_replica(0, 2);
     let mut clients = [formed.connect(0), formed.connect(1)];
     clients[0].assert_reply(&format!("SET {watched} 1"), "+OK\r\n");
     clients[0].assert_reply(&format!("WATCH {watched}"), "+OK\r\n");
+
     // This node stops at once, without handing its slots over.
     formed.nodes[2].node().shutdown.cancel();
     formed.wait_until("its replicas are missed", |formed| {
         let routing = &formed.nodes[0].node().cluster.routing;
         routing.peers().iter().any(|peer| peer.is_dead)
     });
+
     clients[0].send_all(&["MULTI", &format!("INCR {watched}"), "EXEC", &format!("GET {watched}")]);
     clients[0].expect("+OK\r\n+QUEUED\r\n*1\r\n:2\r\n$1\r\n2\r\n");
+
     for number in 0..400 {
         let key = format!("waits:{number}");
         let client = &mut clients[number % 2];
@@ -165,9 +171,11 @@ fn node_that_lost_its_only_peer_refuses_writes_at_once() {
         // Make the deadline longer than the client's timeout, so that the test fails if a write waits.
         settings.cluster.request_deadline_ms = 60_000;
     });
+
     let key = formed.key_with_owner_and_replica(0, 1);
     let mut client = formed.connect(0);
     client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
+
     formed.nodes[1].node().shutdown.cancel();
     let slot = rondache_protocol::slot::slot_of(key.as_bytes());
     // Wait until the dead replica is removed from the slot. Before that, a write would still wait for it.
@@ -176,6 +184,7 @@ fn node_that_lost_its_only_peer_refuses_writes_at_once() {
         node.cluster.awaited.achievable_replica_count() == 0
             && node.store.with_slot_control(slot, |control| control.required_ack_positions().is_empty())
     });
+
     assert!(client.query_line(&format!("SET {key} 2")).starts_with("-NOREPLICAS "));
     client.assert_reply(&format!("GET {key}"), "$1\r\n1\r\n");
 }
@@ -188,12 +197,14 @@ fn flush_waits_for_all_replicas_and_is_refused_if_there_are_too_few() {
         let keys = [formed.key_with_owner_and_replica(0, 1), formed.key_with_owner_and_replica(1, 0)];
         keys.iter().for_each(|key| client.assert_reply(&format!("SET {key} 1"), "+OK\r\n"));
         client.assert_reply(flush, "+OK\r\n");
+
         for (replica, key) in [1, 0].into_iter().zip(&keys) {
             let mut reader = formed.connect_to_redirect_port(replica);
             reader.assert_reply("READONLY", "+OK\r\n");
             reader.assert_reply(&format!("GET {key}"), "$-1\r\n");
         }
     }
+
     let mut client = formed.connect(0);
     client.assert_reply("SET k 1", "+OK\r\n");
     client.assert_reply("CONFIG SET write-acks 2", "+OK\r\n");
@@ -201,6 +212,7 @@ fn flush_waits_for_all_replicas_and_is_refused_if_there_are_too_few() {
     formed.wait_until("the setting is everywhere", |formed| {
         formed.nodes.iter().all(|node| node.node().settings.load().cluster.write_acks == 2)
     });
+
     for at in 0..2 {
         for flush in ["FLUSHALL", "FLUSHDB"] {
             assert!(formed.connect(at).query_line(flush).starts_with("-NOREPLICAS "));
@@ -232,13 +244,16 @@ fn read_from_makes_the_main_port_read_replicas() {
     let mut client = formed.connect(1);
     client.assert_reply("CONFIG SET read-from nearest", "+OK\r\n");
     client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
+
     let hits = || formed.nodes[1].node().stats.sum(|worker| worker.hits.get());
     let before = hits();
     client.assert_reply(&format!("GET {key}"), "$1\r\n1\r\n");
     assert_eq!(hits(), before + 1, "the replica itself answered");
+
     // In one pipeline, a read sees the write before it.
     client.send_all(&[&format!("SET {key} 2"), &format!("GET {key}")]);
     client.expect("+OK\r\n$1\r\n2\r\n");
+
     client.assert_reply("MULTI", "+OK\r\n");
     client.assert_reply(&format!("GET {key}"), "+QUEUED\r\n");
     client.assert_reply("EXEC", "*1\r\n$1\r\n2\r\n");
@@ -250,6 +265,7 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
         require_one_write_ack(settings);
         settings.cluster.read_from = rondache_server::ReadFrom::Replica;
     });
+
     let key = formed.key_with_owner_and_replica(0, 1);
     let slot = rondache_protocol::slot::slot_of(key.as_bytes());
     formed.wait_until("the replica is chosen", |formed| {
@@ -257,22 +273,27 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
         let chosen = cluster.read_routes.peer(slot).and_then(|peer| cluster.routing.peer(peer));
         chosen.is_some_and(|peer| peer.identity == formed.nodes[1].node().cluster.identity)
     });
+
     let mut client = formed.connect(2);
     let hits = |at: usize| formed.nodes[at].node().stats.sum(|worker| worker.hits.get());
     client.assert_reply(&format!("SET {key} 1"), "+OK\r\n");
+
     let before = (hits(0), hits(1));
     client.assert_reply(&format!("GET {key}"), "$1\r\n1\r\n");
     client.assert_reply(&format!("MGET {key} {key}"), "*2\r\n$1\r\n1\r\n$1\r\n1\r\n");
     assert_eq!((hits(0), hits(1)), (before.0, before.1 + 3), "the replica answered");
+
     // Reads and writes of a pipeline keep their order, although they go to different nodes.
     let lines = [format!("GET {key}"), format!("INCR {key}"), format!("GET {key}"), format!("INCR {key}")];
     client.send_all(&lines.iter().map(String::as_str).collect::<Vec<_>>());
     client.expect("$1\r\n1\r\n:2\r\n$1\r\n2\r\n:3\r\n");
+
     let before = hits(1);
     client.assert_reply(&format!("WATCH {key}"), "+OK\r\n");
     client.assert_reply(&format!("GET {key}"), "$1\r\n3\r\n");
     assert_eq!(hits(1), before, "the owner answered");
     client.assert_reply("UNWATCH", "+OK\r\n");
+
     client.assert_reply("FLUSHALL", "+OK\r\n");
     client.assert_reply(&format!("SET {key} 4"), "+OK\r\n");
     let mut cursor = "0".to_owned();
@@ -292,6 +313,7 @@ fn replica_on_another_node_is_read_unless_the_client_watches() {
         }
     }
     assert!(found, "walks ask owners");
+
     formed.nodes[1].node().shutdown.cancel();
     client.assert_reply(&format!("GET {key}"), "$1\r\n4\r\n");
 }
@@ -305,10 +327,12 @@ fn replica_hides_expired_keys() {
     client.assert_reply(&format!("SET {key} 1 PX 30"), "+OK\r\n");
     let mut redirecting = formed.connect_to_redirect_port(1);
     redirecting.assert_reply("READONLY", "+OK\r\n");
+
     let deadline = std::time::Instant::now() + std::time::Duration::from_millis(31);
     while std::time::Instant::now() < deadline {
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
+
     client.assert_reply(&format!("GET {key}"), "$-1\r\n");
     redirecting.assert_reply(&format!("GET {key}"), "$-1\r\n");
 }

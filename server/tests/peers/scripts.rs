@@ -25,6 +25,7 @@ fn busy_error_does_not_overtake_a_reply_from_another_node() {
     formed
         .wait_until("no slot moves", |formed| formed.nodes.iter().all(|node| node.node().cluster_status().is_settled));
     let keys = [formed.key_with_owner_and_replica(0, 1), formed.key_with_owner_and_replica(1, 0)];
+
     let keep_busy = |at: usize| {
         let [mut runner, mut killer] = [at, at].map(|at| formed.connect(at));
         killer.assert_reply("PING", "+PONG|");
@@ -32,12 +33,14 @@ fn busy_error_does_not_overtake_a_reply_from_another_node() {
         assert!((0..100_000).any(|_| killer.query_line("PING").starts_with("-BUSY")));
         (runner, killer)
     };
+
     let mut reader = formed.connect(0);
     reader.assert_reply("PING", "+PONG|");
     let (mut at_owner, _) = keep_busy(1);
     reader.send_all(&[&format!("GET {}", keys[1])]);
     let (mut at_entry, mut killer) = keep_busy(0);
     reader.send_all(&["ECHO second"]);
+
     assert!(killer.query_line("PING").starts_with("-BUSY"));
     assert_eq!(killer.query_line("SCRIPT KILL"), "+OK");
     assert!(at_entry.read_line().contains("killed") && at_owner.read_line().contains("killed"));

@@ -25,12 +25,14 @@ fn one_client_of_the_cluster_loads_a_missing_key() {
     let mut loads = cluster.connect(0);
     let mut waits = cluster.connect(0);
     let mut waits_at_owner = cluster.connect(1);
+
     loads.assert_reply(&format!("GET {key}"), NIL);
     waits.send_all(&[&format!("GET {key}")]);
     waits_at_owner.send_all(&[&format!("GET {key}")]);
     while cluster.nodes[1].node().blocked.len() < 2 {
         std::thread::sleep(Duration::from_millis(1));
     }
+
     loads.assert_reply(&format!("SET {key} v EX 1000"), "+OK\r\n");
     waits.expect("$1\r\nv\r\n");
     waits_at_owner.expect("$1\r\nv\r\n");
@@ -164,6 +166,7 @@ fn invalidation_is_on_all_owners_and_replicas_when_the_client_has_its_reply() {
         let pairs = String::from_iter((0..3000).map(|number| format!(" gone:{number} v")));
         client.assert_reply(&format!("SELECT {db}"), "+OK\r\n");
         client.assert_reply(&format!("MSET kept v{pairs}"), "+OK\r\n");
+
         client.assert_reply("INVALIDATE gone:", ":3000\r\n");
         for key in (0..100).map(|number| format!("gone:{number}")).filter(|_| db == 0) {
             let mut reader =

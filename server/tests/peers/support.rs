@@ -42,6 +42,7 @@ impl Cluster {
             let node = Node::start(settings).expect("loopback has ports");
             // Dial without a handshake, which the test's bus listeners do not support.
             node.node().cluster.forwarding.set_dialler(Arc::new(PlainDial));
+
             let bus = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback has ports");
             buses.push(bus.local_addr().expect("a bound socket"));
             let workers = node.workers().clone();
@@ -52,6 +53,7 @@ impl Cluster {
             });
             nodes.push(node);
         }
+
         let cluster = Self { nodes };
         for at in 0..count {
             for other in (0..count).filter(|other| *other != at) {
@@ -59,6 +61,7 @@ impl Cluster {
                 assert_eq!(index, Some(cluster.peer_index(at, other)));
             }
         }
+
         for slot in 0..SLOTS {
             cluster.assign_slot(slot, cluster.initial_owner(slot));
         }

@@ -78,6 +78,7 @@ fn noloop_excludes_own_changes_at_any_node() {
         let mut other = cluster.connect(1);
         let [begun, key, last] = [0, 1, 2].map(|number| cluster.key_owned_by(1, number));
         tracker.wait_until_remote_invalidations_arrive(&mut other, &begun);
+
         tracker.get(&key);
         tracker.call(&format!("SET {key} 1"), "+OK");
         tracker.get(&key);
@@ -85,11 +86,13 @@ fn noloop_excludes_own_changes_at_any_node() {
         assert_eq!([(); 4].map(|()| tracker.read_reply_line()), ["+OK", "+QUEUED", "*1", ":2"]);
         tracker.get(&key);
         tracker.call(&format!("DEL {key}"), ":1");
+
         // Use another key as a barrier: its invalidation arrives after all earlier ones.
         tracker.get(&last);
         other.assert_reply(&format!("SET {last} 1"), "+OK\r\n");
         tracker.wait_for_invalidation(&last);
         assert!(!tracker.told.contains(&key), "{options}: {:?}", tracker.told);
+
         tracker.get(&key);
         other.assert_reply(&format!("SET {key} 2"), "+OK\r\n");
         tracker.wait_for_invalidation(&key);
@@ -105,8 +108,10 @@ fn broadcast_mode_at_a_redirect_port_covers_that_node_only() {
     let mut writer = cluster.connect(0);
     let [ours, begun, theirs] = [(0, 0), (1, 0), (1, 1)].map(|(owner, number)| cluster.key_owned_by(owner, number));
     witness.wait_until_remote_invalidations_arrive(&mut cluster.connect(1), &begun);
+
     writer.assert_reply(&format!("SET {theirs} 1"), "+OK\r\n");
     witness.wait_for_invalidation(&theirs);
+
     writer.assert_reply(&format!("SET {ours} 1"), "+OK\r\n");
     trackers[0].wait_for_invalidation(&ours);
     assert_eq!(trackers[0].told, [ours]);

@@ -32,6 +32,7 @@ fn transaction_over_several_slots_replies_in_the_order_of_its_commands() {
             "HGET a f",
         ]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
+
         client.send_all(&["LRANGE l 0 -1", "DEL a b c l", "EXEC", "EXISTS a b c l"]);
         client.expect("+QUEUED\r\n+QUEUED\r\n*8\r\n+OK\r\n:3\r\n:2\r\n+PONG\r\n");
         client.expect("*4\r\n$1\r\n3\r\n$-1\r\n$1\r\n1\r\n$1\r\n3\r\n");
@@ -59,11 +60,13 @@ fn change_of_the_watched_key_aborts_a_transaction_over_several_slots() {
         let mut client = cluster.connect(at);
         let mut other = cluster.connect(1 - at);
         let sets = others.each_ref().map(|key| format!("SET {key} {owner}"));
+
         client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1]]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n");
         other.assert_reply(&format!("SET {watched} 9"), "+OK\r\n");
         client.assert_reply("EXEC", "*-1\r\n");
         client.assert_reply(&format!("EXISTS {} {}", others[0], others[1]), ":0\r\n");
+
         client.send_all(&[&format!("WATCH {watched}"), "MULTI", &sets[0], &sets[1], "EXEC"]);
         client.expect("+OK\r\n+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
         other.assert_reply(&format!("SET {watched} 9"), "+OK\r\n");
@@ -93,6 +96,7 @@ fn select_in_a_transaction_applies_to_the_commands_after_it() {
             client.send_all(&[&format!("GET {key}"), "SELECT 0", &format!("GET {key}")]);
             client.expect("$1\r\n3\r\n+OK\r\n$1\r\n0\r\n");
         }
+
         let all = keys.join(" ");
         client.send_all(&["MULTI", "SELECT 3", &format!("DEL {all}"), "SELECT 0", &format!("DEL {all}"), "EXEC"]);
         client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
@@ -155,6 +159,7 @@ fn watch_that_waits_until_its_entry_node_owns_the_slot_is_kept() {
     let mut client = cluster.connect(0);
     let mut other = cluster.connect(0);
     let slot = slot_of(watched.as_bytes());
+
     for (between, outcome) in [("EXISTS", "*1|+OK|"), ("DEL", "*-1|")] {
         cluster.set_route(0, slot, Route::Parked);
         client.send(&format!("RPUSH {marker} sent|WATCH {watched}"));
@@ -174,6 +179,7 @@ fn transaction_runs_whole_although_the_owner_has_reason_to_stop_its_batch() {
     let mut client = cluster.connect(0);
     let mut owner = cluster.connect(1);
     owner.query_text(&format!("SETRANGE {large} 300000 x"));
+
     for (at_owner, before, count) in
         [("PING", &*format!("GET {large}"), 1), ("CLIENT PAUSE 200 WRITE", "PING", 1), ("PING", "PING", 30_000)]
     {
@@ -191,6 +197,7 @@ fn second_watch_does_not_hide_that_the_slot_has_moved() {
     let cluster = Cluster::start(3);
     let slot = slot_of(b"{t}");
     let mut client = cluster.connect(0);
+
     for (from, to) in (0..3).flat_map(|from| (0..3).map(move |to| (from, to))) {
         cluster.assign_slot(slot, from);
         client.assert_reply("WATCH {t}a", "+OK|");
@@ -211,6 +218,7 @@ fn message_does_not_overtake_the_write_before_it() {
     let mut client = cluster.connect(0);
     let mut other = cluster.connect(0);
     let slot = slot_of(key.as_bytes());
+
     for write in ["SET K v", "EVAL redis.call('SET',KEYS[1],1) 1 K", "MULTI|SET K v|EXEC"] {
         cluster.set_route(0, slot, Route::Parked);
         client.send(&format!("{}|RPUSH {marker} sent|PUBLISH c m|PING", write.replace(" K", &format!(" {key}"))));

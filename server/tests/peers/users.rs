@@ -40,12 +40,14 @@ fn forwarded_scripts_have_the_permissions_of_their_caller() {
     let key = formed.key_with_owner_and_replica(1, 0);
     let script = |name: &str| format!("EVAL return(redis.call('{name}',KEYS[1])) 1 {key}");
     let denied = "-ERR ACL failure in script: User app has no permissions to run the 'del' command";
+
     // The test does not wait for the new user to reach the key's owner. So the first script may arrive at the owner
     // before the user does.
     formed.connect(0).assert_reply("ACL SETUSER app on >secret ~* +eval +get +multi +exec", "+OK\r\n");
     let mut client = connect_as_app(&formed, 0);
     client.assert_reply(&script("get"), "$-1\r\n");
     assert!(client.query_line(&script("del")).starts_with(denied));
+
     client.send_all(&["MULTI", &script("del"), "EXEC"]);
     client.expect("+OK\r\n+QUEUED\r\n*1\r\n");
     assert!(client.read_line().starts_with(denied));
@@ -57,11 +59,13 @@ fn command_that_is_blocked_at_another_node_ends_when_it_is_denied() {
     let key = formed.key_with_owner_and_replica(1, 0);
     let mut admin = formed.connect(0);
     admin.assert_reply("ACL SETUSER app on >secret ~* +blpop", "+OK\r\n");
+
     let mut client = connect_as_app(&formed, 0);
     client.send_all(&[&format!("BLPOP {key} 0")]);
     while formed.nodes[1].node().blocked.is_empty() {
         thread::sleep(std::time::Duration::from_millis(1));
     }
+
     admin.assert_reply("ACL SETUSER app +get", "+OK\r\n");
     admin.assert_reply("ACL SETUSER app -blpop", "+OK\r\n");
     assert!(client.read_line().starts_with("-UNBLOCKED "));

@@ -30,6 +30,7 @@ fn a_waiting_client_can_be_unblocked() {
         let id = waiting.query_line("CLIENT ID");
         waiting.assert_reply(&format!("SET {} 1", formed.key_with_owner_and_replica(0, 1)), "+OK\r\n");
         waiting.assert_reply("WAIT 1 20000", ":1\r\n");
+
         waiting.send_all(&["WAIT 2 0", "PING"]);
         let unblock = format!("CLIENT UNBLOCK {} {request_options}", id.trim_start_matches(':'));
         formed.wait_until("the client waits", |_| other.borrow_mut().query_line(&unblock) == ":1");

@@ -25,10 +25,12 @@ fn commands_and_scripts_use_any_keys_through_any_node() {
             "SELECT 8",
         ]);
         client.expect("+OK\r\n+OK\r\n:2\r\n$1\r\n1\r\n+OK\r\n$6\r\nspread\r\n+OK\r\n");
+
         client.assert_reply("EVAL return(redis.call('mset','name1','x','name2','y')) 0", "+OK\r\n");
         client.assert_reply("SORT a GET name*", "*1\r\n$1\r\ny\r\n");
         client.assert_reply("EVAL return#redis.call('keys','*') 0", ":4\r\n");
         client.assert_reply("SCAN 0 MATCH b COUNT 100", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nb\r\n");
+
         client.assert_reply("FLUSHDB", "+OK\r\n");
         client.assert_reply("RANDOMKEY", "$-1\r\n");
     }
@@ -75,20 +77,24 @@ fn database_of_the_first_node_is_replicated_and_outlives_its_owner() {
     let mut client = formed.connect(0);
     client.send_all(&["SELECT 3", "EVAL for\ti=1,20000\tdo\tredis.call('set',i,i)end 0"]);
     client.expect("+OK\r\n$-1\r\n");
+
     formed.add_node(|_| {});
     formed.wait_until("the slots are in their places", |formed| {
         formed.replica(slot).is_some() && formed.nodes.iter().all(|node| node.node().cluster_status().is_settled)
     });
+
     for at in 0..2 {
         let mut client = formed.connect_to_redirect_port(at);
         assert!(client.query_line("SELECT 8").starts_with("-ERR"));
         client.send_all(&["SELECT 3", "EXISTS 1 2 20000", "DBSIZE"]);
         client.expect("+OK\r\n:3\r\n:20000\r\n");
     }
+
     client.assert_reply("EVAL redis.call('set','a',1);redis.call('flushdb');redis.call('set','b',2) 0", "$-1\r\n");
     client.assert_reply("WAIT 1 0", ":1\r\n");
     formed.nodes.remove(formed.owner(slot).expect("an owner")).shutdown();
     formed.wait_until("the replica has taken over", |formed| formed.owner(slot).is_some());
+
     let mut client = formed.connect(0);
     client.send_all(&["SELECT 3", "KEYS *"]);
     client.expect("+OK\r\n*1\r\n$1\r\nb\r\n");

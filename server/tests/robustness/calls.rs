@@ -99,6 +99,7 @@ fn append_random_arguments(mut args: Vec<Vec<u8>>, spec: &CommandSpec, rng: &mut
             _ => None,
         })
         .collect();
+
     while args.len() < argc {
         let is_key = begins.contains(&args.len());
         args.push(if is_key && rng.u8(..10) > 0 {
@@ -154,6 +155,7 @@ fn call_randomly(wire: &mut Wire, seed: u64, calls: usize) {
                 assert!(wire.query(&words).is_some(), "{line} closed the connection");
             }
         }
+
         let spec = specs[rng.usize(..specs.len())];
         let args = random_call(spec, &mut rng);
         if !is_skipped_command(&args) {
@@ -186,12 +188,14 @@ fn every_subcommand_without_arguments_gets_a_reply() {
         if is_skipped_command(&args) && subcommand.accepts_arg_count(2) {
             continue;
         }
+
         let mut wire = victim.connect();
         let reply = wire.query(&args).unwrap_or_else(|| panic!("{} closed the connection", format_call(&args)));
         let is_error = matches!(reply, Value::Error(_));
         let reply = text_of(&reply);
         let is_refused = is_error && (reply.contains("internal error") || reply.contains("unknown"));
         assert!(!is_refused, "{}: {reply}", format_call(&args));
+
         if !subcommand.accepts_arg_count(2) {
             let name = format!("{}|{}", spec.name, subcommand.name);
             assert_eq!(reply, format!("ERR wrong number of arguments for '{name}' command"));
@@ -230,11 +234,13 @@ fn random_commands_in_a_transaction_get_replies() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
+
     let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
     // Keep the transactions short, because one call that cannot be queued aborts the whole transaction.
     let ends_queue = ["multi", "exec", "discard", "reset", "hello", "auth"];
     let specs: Vec<&CommandSpec> = command::all().filter(|spec| !ends_queue.contains(&spec.name)).collect();
+
     for _ in 0..3000 {
         let calls = (0..rng.usize(1..4)).map(|_| random_call(specs[rng.usize(..specs.len())], &mut rng));
         let calls: Vec<_> = calls.filter(|args| !is_skipped_command(args)).collect();

@@ -62,12 +62,14 @@ fn slowly_sent_request_with_a_million_arguments_is_executed() {
     for _ in 1..1_048_576 {
         bytes.extend_from_slice(b"$1\r\nk\r\n");
     }
+
     for (number, piece) in bytes.chunks(100_003).enumerate() {
         wire.send_bytes(piece);
         if number % 10 == 0 {
             victim.assert_alive();
         }
     }
+
     assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some("0"));
 }
 
@@ -77,9 +79,11 @@ fn a_client_that_has_not_authenticated_may_send_little() {
     let mut wire = victim.connect();
     wire.send_bytes(b"*100\r\n");
     assert_eq!(wire.last_reply_before_close(), "ERR Protocol error: unauthenticated multibulk length");
+
     let mut wire = victim.connect();
     wire.send_bytes(b"*2\r\n$4\r\nAUTH\r\n$100000\r\n");
     assert_eq!(wire.last_reply_before_close(), "ERR Protocol error: unauthenticated bulk length");
+
     let mut wire = victim.connect();
     assert_eq!(wire.query_text("GET k"), "NOAUTH Authentication required.");
     assert!(wire.query_text("AUTH wrong").starts_with("WRONGPASS"));
@@ -93,6 +97,7 @@ fn a_large_request_may_follow_authentication_in_the_same_packet() {
     let victim = NodeUnderTest::start_with(&["--requirepass", "secret"]);
     let value = "v".repeat(20_000);
     let mset = [vec!["MSET"], vec!["x"; 100]].concat();
+
     for (large, expected) in [(encode_request(&["ECHO", &value]), value.as_str()), (encode_request(&mset), "OK")] {
         let mut wire = victim.connect();
         wire.send_bytes(&[encode_request(&["AUTH", "secret"]), encode_request(&["PING"]), large].concat());
@@ -100,6 +105,7 @@ fn a_large_request_may_follow_authentication_in_the_same_packet() {
             assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some(expected));
         }
     }
+
     // After a failed AUTH, the lower request size limit for unauthenticated clients still applies.
     let mut wire = victim.connect();
     wire.send_bytes(&[encode_request(&["AUTH", "wrong"]), encode_request(&["ECHO", &value])].concat());

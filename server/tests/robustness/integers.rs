@@ -141,6 +141,7 @@ fn call_with_each_edge_case(calls: &[&str]) {
         ] {
             wire.query_text(fill);
         }
+
         // Wrap the call in a transaction, so that a blocking command returns at once.
         wire.query_text("MULTI");
         let line = call.replace("{n}", number);
@@ -168,6 +169,7 @@ fn error_names_the_valid_range_of_an_integer() {
     let victim = NodeUnderTest::start();
     let mut wire = victim.connect();
     wire.query_text("RPUSH l a");
+
     for (line, error) in [
         ("INCRBY n 9223372036854775808", "ERR value is not an integer or out of range"),
         ("SET k v EX 0", "ERR invalid expire time in 'set' command"),

@@ -45,6 +45,7 @@ fn random_write_and_result(old: Option<&Vec<u8>>, key: &str, rng: &mut fastrand:
     let command = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect::<Vec<_>>();
     let key = key.as_bytes();
     let whole = |commands| (commands, value.clone());
+
     match rng.usize(..10) {
         0 => whole(vec![command(&[b"SET", key, &value, b"EX", b"1000"])]),
         1 => whole(vec![command(&[b"SETEX", key, b"1000", &value])]),
@@ -77,11 +78,13 @@ fn strings_of_any_length_are_read_unchanged() {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut wire = victim.connect();
     let mut held: HashMap<&str, Vec<u8>> = HashMap::new();
+
     for _ in 0..ROUNDS {
         let key = KEYS[rng.usize(..KEYS.len())];
         let (commands, value) = random_write_and_result(held.get(key), key, &mut rng);
         let len = value.len();
         held.insert(key, value);
+
         // Reads and writes in one pipeline: a long reply is sent after its value was replaced.
         let other = KEYS[rng.usize(..KEYS.len())];
         let mut pipeline: Vec<u8> = commands.iter().flat_map(|words| encode_request(words)).collect();
@@ -91,15 +94,18 @@ fn strings_of_any_length_are_read_unchanged() {
         pipeline.extend(encode_request(&["STRLEN", key]));
         pipeline.extend(encode_request(&["MGET", key, "{t}over", other]));
         send_in_random_chunks(&mut wire, &pipeline, &mut rng);
+
         for words in &commands {
             let reply = wire.reply().expect("the node answers");
             assert!(!matches!(reply, Value::Error(_)), "{}: {}", words[0].escape_ascii(), text_of(&reply));
         }
+
         assert!(read_bulk_reply(&mut wire).as_ref() == held.get(other), "GET {other}");
         assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some("OK"));
         let part = held[key].get(100..(len + 1).saturating_sub(100)).unwrap_or_default();
         assert!(read_bulk_reply(&mut wire).as_deref() == Some(part), "GETRANGE {key}");
         assert_eq!(wire.reply().map(|reply| text_of(&reply)), Some(len.to_string()));
+
         let Some(Value::Array(values)) = wire.reply() else { panic!("MGET gives an array") };
         for (value, wanted) in values.iter().zip([held.get(key), Some(&b"short".to_vec()), held.get(other)]) {
             let value = if let Value::Bulk(bytes) = value { Some(&bytes[..]) } else { None };
@@ -114,9 +120,11 @@ fn long_reply_is_complete_after_its_key_was_overwritten_or_deleted() {
     let mut slow = victim.connect();
     let mut writer = victim.connect();
     let value = random_bytes(8 << 20, &mut fastrand::Rng::with_seed(1));
+
     for then in ["SET big x", "DEL big", "SETRANGE big 0 0123456789", "APPEND big x"] {
         writer.query(&["SET".as_bytes(), b"big", &value]).expect("a reply");
         slow.send_bytes(&encode_request(&["GET", "big"]));
+
         // Wait for the reply's first byte without reading it, so that the key changes while the reply is being sent.
         let mut begin = [0; 1];
         slow.clone_stream().peek(&mut begin).expect("the reply begins");

@@ -25,6 +25,7 @@ fn dump_sample_values(wire: &mut Wire) -> Vec<Vec<u8>> {
         wire.query_text(line);
         line.split(' ').nth(1).unwrap_or_default()
     });
+
     wire.query_text("HEXPIRE volatile 1000 FIELDS 1 f");
     for line in [
         "XADD stream 2-1 f 70000 g text",
@@ -34,9 +35,11 @@ fn dump_sample_values(wire: &mut Wire) -> Vec<Vec<u8>> {
     ] {
         wire.query_text(line);
     }
+
     for number in 0..600 {
         wire.query_text(&format!("ZADD large {number} member:{number}"));
     }
+
     let keys = keys.into_iter().chain(["large"]);
     keys.map(|key| match wire.query(&["DUMP", key]) {
         Some(Value::Bulk(payload)) => payload.to_vec(),
@@ -73,19 +76,23 @@ fn damaged_payload_is_refused_or_gives_a_valid_value() {
     let seed = fastrand::u64(..);
     eprintln!("seed {seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
+
     let victim = NodeUnderTest::start_with(&["--threads", "1", "--enable-debug-command", "local"]);
     let mut wire = victim.connect();
     let payloads = dump_sample_values(&mut wire);
     let before = victim.rss_bytes();
+
     for _ in 0..5_000 {
         let mut payload = payloads[rng.usize(..payloads.len())].clone();
         mutate(&mut payload, &mut rng);
         recompute_checksum(&mut payload);
+
         let restore: [&[u8]; 5] = [b"RESTORE", b"restored", b"0", &payload, b"REPLACE"];
         let Some(reply) = wire.query(&restore) else { panic!("closed by {}", payload.escape_ascii()) };
         if text_of(&reply) != "OK" {
             continue;
         }
+
         for line in
             ["DEBUG DIGEST-VALUE restored", "DUMP restored", "OBJECT ENCODING restored", "COPY restored copied REPLACE"]
         {
@@ -93,6 +100,7 @@ fn damaged_payload_is_refused_or_gives_a_valid_value() {
             assert!(wire.query(&words).is_some(), "{line} failed after {}", payload.escape_ascii());
         }
     }
+
     let grown = victim.rss_bytes().saturating_sub(before);
     assert!(grown < 64 << 20, "grew by {grown} bytes");
 }

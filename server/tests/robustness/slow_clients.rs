@@ -15,18 +15,21 @@ fn client_that_never_reads_uses_bounded_memory() {
     let mut working = victim.connect();
     working.query(&["SET".as_bytes(), b"big", &vec![b'v'; 1 << 20]]).expect("a reply");
     let before = victim.rss_bytes();
+
     let mut silent: Vec<_> = (0..4).map(|_| victim.connect()).collect();
     // Half a gigabyte of replies for each silent client.
     let pipeline = encode_request(&["GET", "big"]).repeat(500);
     for wire in &mut silent {
         wire.send_bytes(&pipeline);
     }
+
     let mut grown_max = 0;
     for _ in 0..2_000 {
         assert!(working.query_text("INCR n").parse::<u64>().is_ok(), "another client works on");
         grown_max = grown_max.max(victim.rss_bytes().saturating_sub(before));
     }
     assert!(grown_max < UNREAD_BYTES_MAX, "grew by {grown_max} bytes");
+
     // A silent client gets all replies when it reads again.
     let first = &mut silent[0];
     for _ in 0..500 {
@@ -38,14 +41,17 @@ fn client_that_never_reads_uses_bounded_memory() {
 fn incomplete_requests_use_little_memory() {
     let victim = NodeUnderTest::start();
     let before = victim.rss_bytes();
+
     let mut wires: Vec<_> = (0..300).map(|_| victim.connect()).collect();
     let whole = encode_request(&["SET", "key", "value"]);
     for (number, wire) in wires.iter_mut().enumerate() {
         wire.send_bytes(&whole[..number % whole.len()]);
     }
+
     victim.assert_alive();
     let grown = victim.rss_bytes().saturating_sub(before);
     assert!(grown < 300 * 100_000, "grew by {grown} bytes");
+
     // Each client can continue where it stopped.
     for (number, wire) in wires.iter_mut().enumerate() {
         wire.send_bytes(&whole[number % whole.len()..]);
@@ -60,6 +66,7 @@ fn endless_pipeline_does_not_block_other_clients() {
     let mut endless = victim.connect();
     let mut bystander = victim.connect();
     let before = victim.rss_bytes();
+
     let mut stream = endless.clone_stream();
     let writer = std::thread::spawn(move || {
         let good = encode_request(&["SET", "k", "v"]);
@@ -70,6 +77,7 @@ fn endless_pipeline_does_not_block_other_clients() {
             stream.write_all(&block).expect("the node goes on reading");
         }
     });
+
     for number in 1..=REQUESTS {
         let reply = text_of(&endless.reply().expect("the connection stays"));
         assert_eq!(number % 100 == 0, reply != "OK", "{reply}");
@@ -78,6 +86,7 @@ fn endless_pipeline_does_not_block_other_clients() {
         }
     }
     writer.join().expect("all was sent");
+
     let grown = victim.rss_bytes().saturating_sub(before);
     assert!(grown < UNREAD_BYTES_MAX, "grew by {grown} bytes");
 }
@@ -90,6 +99,7 @@ fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
     let mut publisher = victim.connect();
     let before = victim.rss_bytes();
     let message = "m".repeat(1 << 20);
+
     // Publish until the subscriber is closed, which takes its 32 MB output limit plus what the sockets buffer.
     let mut grown_max = 0;
     for _ in 0..200 {
@@ -99,6 +109,7 @@ fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
             break;
         }
     }
+
     assert_eq!(text_of(&publisher.query(&["PUBLISH", "c", "last"]).expect("a reply")), "0");
     assert!(grown_max < 2 * UNREAD_BYTES_MAX, "grew by {grown_max} bytes");
 }
@@ -108,6 +119,7 @@ fn one_busy_worker_does_not_stop_new_connections() {
     let victim = NodeUnderTest::start_with(&["--threads", "2", "--enable-debug-command", "local"]);
     let mut busy = victim.connect();
     busy.send_bytes(&encode_request(&["DEBUG", "SLEEP", "10"]));
+
     // The busy worker may get a few connections before it is known to be busy. They have to wait for it.
     let mut waiting = Vec::new();
     for _ in 0..100 {
@@ -118,6 +130,7 @@ fn one_busy_worker_does_not_stop_new_connections() {
             waiting.push(wire);
         }
     }
+
     let has_no_reply = |wire: &Wire| {
         wire.clone_stream().set_nonblocking(true).expect("a socket option");
         wire.clone_stream().peek(&mut [0]).is_err()

@@ -192,6 +192,7 @@ fn a_command_on_a_key_of_another_type_is_refused_and_changes_nothing() {
     for (kind, make, _) in COMMANDS_BY_TYPE {
         wire.query_text(&make.replace("{k}", kind));
     }
+
     for (kind, _, calls) in COMMANDS_BY_TYPE {
         let others = COMMANDS_BY_TYPE.iter().map(|(other, ..)| *other).filter(|&other| other != kind);
         for (other, call) in others.flat_map(|other| calls.iter().map(move |call| (other, call))) {
@@ -201,12 +202,14 @@ fn a_command_on_a_key_of_another_type_is_refused_and_changes_nothing() {
             assert!(reply.starts_with("WRONGTYPE "), "{line}: {reply}");
         }
     }
+
     for line in ZSET_COMMANDS_ACCEPTING_SETS
         .iter()
         .flat_map(|call| ["string", "list", "hash", "stream"].map(|kind| call.replace("{k}", kind)))
     {
         assert!(wire.query_text(&line).starts_with("WRONGTYPE "), "{line}");
     }
+
     for (kind, ..) in COMMANDS_BY_TYPE {
         assert_eq!(wire.query_text(&format!("TYPE {kind}")), kind);
     }

@@ -43,6 +43,7 @@ impl ConnectedClient {
     pub(super) async fn connect(contender: Contender, seeds: &[String], value: Bytes) -> Result<Self> {
         let wrong = |error: &dyn std::fmt::Display| client_error(contender.name(), error);
         let own = rondache_client::Client::builder().seeds(seeds).build().await.map_err(|error| wrong(&error))?;
+
         // redis-rs needs the ports that reply with MOVED, as in Redis Cluster. Take their addresses from our client.
         let seeds = own.nodes();
         match contender {

@@ -64,9 +64,11 @@ fn run_worker_process(args: &ClientArgs, cluster: &Deployment, contender: Conten
         ("--nodes", Vec::from_iter(cluster.entries().iter().map(ToString::to_string)).join(",")),
         ("--contender", contender.name().to_owned()),
     ];
+
     let mut command = Command::new(program);
     command.arg("client-worker").args(figures.iter().flat_map(|(name, value)| [*name, value.as_str()]));
     let done = command.output().context(|| "running a client".into())?;
+
     let wrong = || client_error(contender.name(), String::from_utf8_lossy(&done.stderr).trim());
     if !done.status.success() {
         return Err(wrong());
@@ -90,6 +92,7 @@ fn results_table(args: &ClientArgs, contenders: &[Contender], samples: &[Samples
         "throughput, ours to theirs",
     ];
     let mut table = Table::new(&title, &columns);
+
     let cpu = |at: usize| median(&samples[at].cpu_us);
     let throughput = |at: usize| median(&samples[at].throughput);
     for (at, contender) in contenders.iter().enumerate() {
@@ -98,6 +101,7 @@ fn results_table(args: &ClientArgs, contenders: &[Contender], samples: &[Samples
             true => Cell::Empty,
             false => Cell::Number(ours / theirs, 2),
         };
+
         table.push_row(vec![
             contender.name().into(),
             Cell::Number(throughput(at), 0),

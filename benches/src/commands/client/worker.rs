@@ -74,14 +74,17 @@ async fn measure_client_round(args: &WorkerArgs) -> Result<ClientRoundResult> {
     for key in 0..args.keys {
         driver.set(&format!("key:{key:012}"), &value).await;
     }
+
     // Opens connections to all nodes and warms up memory before anything is measured.
     run_request_tasks(&driver, args, args.requests / 20 + 1).await?;
+
     let pid = std::process::id();
     let cpu_before = usage::cpu_ns(pid)?;
     let began = Instant::now();
     let (errors, latencies) = run_request_tasks(&driver, args, args.requests).await?;
     let elapsed = began.elapsed();
     let cpu_after = usage::cpu_ns(pid)?;
+
     Ok(ClientRoundResult {
         errors,
         elapsed_ns: elapsed.as_nanos() as u64,
@@ -102,6 +105,7 @@ async fn run_request_tasks(
     for seed in 0..args.tasks {
         tasks.spawn(send_requests(driver.clone(), left.clone(), fastrand::Rng::with_seed(u64::from(seed)), args.keys));
     }
+
     let mut errors = 0;
     let mut latencies = new_histogram()?;
     while let Some(done) = tasks.join_next().await {
@@ -120,6 +124,7 @@ async fn send_requests(
 ) -> Result<(u64, Histogram<u64>)> {
     let mut errors = 0;
     let mut latencies = new_histogram()?;
+
     let take_one = |left: u64| left.checked_sub(1);
     while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_one).is_ok() {
         let key = format!("key:{:012}", rng.u64(..keys));

@@ -134,6 +134,7 @@ impl Suite {
         let types = || [Incr, Lpush, Hset, Zadd, Sadd, Mget(10), Lrange(100)].into_iter().map(move |op| load(op, 16));
         let applications = || [Xadd, Xrange(100), Consume, Limiter, Multi(10)].map(|op| load(op, 16));
         let memory = || [false, true].into_iter().map(|with_ttl| Cell::Memory { with_ttl });
+
         match self {
             Suite::Full => {
                 strings().chain(many()).chain(types()).chain(applications()).chain(memory()).chain(values()).collect()

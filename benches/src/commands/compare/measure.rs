@@ -89,6 +89,7 @@ pub(crate) fn measure_load_cells(setting: &CompareSetup<'_>, cells: &[Cell], res
     if loads.is_empty() {
         return Ok(0);
     }
+
     let mut failed = 0;
     let mut servers = Vec::new();
     for spec in &setting.servers {
@@ -97,6 +98,7 @@ pub(crate) fn measure_load_cells(setting: &CompareSetup<'_>, cells: &[Cell], res
         prepare::fill(&closed_loop_plan(setting, &server, 64, config.keys), &config, |_| ())?;
         servers.push(server);
     }
+
     let bar =
         progress::bar("compare", Some(loads.len() as u64 * u64::from(setting.args.rounds) * servers.len() as u64));
     for cell in loads {
@@ -109,6 +111,7 @@ pub(crate) fn measure_load_cells(setting: &CompareSetup<'_>, cells: &[Cell], res
             }
         }
     }
+
     bar.finish_and_clear();
     Ok(failed)
 }
@@ -122,6 +125,7 @@ fn measure_rounds(
     let Cell::Load { operation, pipeline, connections } = cell else {
         return Err(BenchError::Usage(format!("{cell} is no load")));
     };
+
     let requests = setting.args.requests.unwrap_or_else(|| cell.default_requests());
     let mut results: Vec<LoadResult> = servers
         .iter()
@@ -132,19 +136,23 @@ fn measure_rounds(
             errors: String::new(),
         })
         .collect();
+
     for round in 0..setting.args.rounds {
         let mut order: Vec<usize> = (0..servers.len()).collect();
         if round % 2 == 1 {
             order.reverse();
         }
+
         for at in order {
             let server = &servers[at];
             let mut config = setting.args.data.generator_config(Mix::only(*operation), DistributionKind::Uniform, None);
             config.seed = config.seed.wrapping_add(u64::from(round));
             prepare::reset_collections(&mut server.client()?, &config.mix, &config)?;
+
             let mut plan = closed_loop_plan(setting, server, *pipeline, requests);
             plan.connections = connections.unwrap_or(plan.connections);
             let (sample, outcome) = measure_sample(server, &plan, &mut Generator::new(&config)?)?;
+
             if outcome.error_count() > 0 {
                 print_note(&format!("{cell} on {}: errors: {}", server.spec.name, outcome.errors_text()));
                 results[at].errors = outcome.errors_text();

@@ -29,6 +29,7 @@ pub(crate) fn measure(setting: &CompareSetup<'_>, with_ttl: bool, results: &mut 
         .iter()
         .map(|spec| MemoryResult { cell: cell.clone(), server: spec.name.clone(), rss: Vec::new(), used: Vec::new() })
         .collect();
+
     for round in 0..setting.args.rounds {
         for (spec, result) in setting.servers.iter().zip(&mut found) {
             let (rss, used) = bytes_per_key(setting, spec, with_ttl)?;
@@ -42,6 +43,7 @@ pub(crate) fn measure(setting: &CompareSetup<'_>, with_ttl: bool, results: &mut 
             result.used.extend(used);
         }
     }
+
     results.memory.extend(found);
     Ok(())
 }
@@ -66,6 +68,7 @@ pub(crate) fn wait_for_stable_memory(server: &Server, client: &mut Client) -> Re
     let close = |a: u64, b: u64| a.abs_diff(b) <= a.max(b) / 2000;
     let mut equal = 0;
     let mut last = (0, None);
+
     for _ in 0..SETTLE_POLLS_MAX {
         std::thread::sleep(SETTLE_POLL_INTERVAL);
         let now = (usage::memory(server.pid)?.rss_bytes, client.info_number("memory", "used_memory").ok());

@@ -74,6 +74,7 @@ pub fn run(args: &CompareArgs) -> Result<()> {
         setting.placement.generator,
         args.rounds
     ));
+
     let mut results = Results::default();
     let mut failed = measure::measure_load_cells(&setting, &cells, &mut results)?;
     for cell in &cells {
@@ -87,6 +88,7 @@ pub fn run(args: &CompareArgs) -> Result<()> {
             failed += 1;
         }
     }
+
     let baseline = baseline_name(args, &setting.servers);
     output::print(&report::tables(&results, &baseline, args), args.output)?;
     if failed > 0 {

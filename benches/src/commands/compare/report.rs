@@ -55,6 +55,7 @@ fn load_results_table(results: &Results, baseline: &str, args: &CompareArgs) -> 
             "errors",
         ],
     );
+
     for result in &results.loads {
         let base = results.loads.iter().find(|other| other.cell == result.cell && other.server == baseline);
         table.push_row(load_results_row(result, base));
@@ -69,6 +70,7 @@ fn load_results_row(result: &LoadResult, base: Option<&LoadResult>) -> Vec<Shown
     let of_base = |figure| base.map(|base| median_of(&base.samples, figure));
     let cpu = |sample: &Sample| sample.cpu_ns_per_request;
     let cpus = || result.samples.iter().map(cpu);
+
     vec![
         result.cell.clone().into(),
         result.server.clone().into(),
@@ -91,12 +93,14 @@ fn memory_table(results: &[MemoryResult], baseline: &str) -> Table {
         format!("memory, bytes per key; ratios against {baseline}"),
         &["cell", "server", "RSS", "RSS ×", "used_memory", "used ×"],
     );
+
     // Not every server reports used_memory.
     let used_of = |result: &MemoryResult| (!result.used.is_empty()).then(|| median(&result.used));
     for result in results {
         let base = results.iter().find(|other| other.cell == result.cell && other.server == baseline);
         let rss = median(&result.rss);
         let used = used_of(result);
+
         table.push_row(vec![
             result.cell.clone().into(),
             result.server.clone().into(),

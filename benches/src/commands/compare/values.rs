@@ -48,6 +48,7 @@ pub(crate) fn measure(setting: &CompareSetup<'_>, size: usize, results: &mut Res
     let keys = (DATA_BYTES / size as u64).clamp(KEYS_MIN, KEYS_MAX);
     let connections = (IN_FLIGHT_BYTES_MAX / size).clamp(1, setting.args.connections);
     let requests = setting.args.requests.unwrap_or((ROUND_BYTES / size as u64).clamp(REQUESTS_MIN, REQUESTS_MAX));
+
     let config = |operation| GeneratorConfig {
         keys,
         value_size: SizeRange { min: size, max: size },
@@ -58,6 +59,7 @@ pub(crate) fn measure(setting: &CompareSetup<'_>, size: usize, results: &mut Res
         plan.connections = connections;
         plan
     };
+
     let mut servers = Vec::new();
     let mut found = Vec::new();
     for spec in &setting.servers {
@@ -66,6 +68,7 @@ pub(crate) fn measure(setting: &CompareSetup<'_>, size: usize, results: &mut Res
         let (before, _) = wait_for_stable_memory(&server, &mut client)?;
         prepare::fill(&plan(&server, keys), &config(Operation::Set), |_| ())?;
         let (after, _) = wait_for_stable_memory(&server, &mut client)?;
+
         found.push(ValueResult {
             size,
             server: spec.name.clone(),
@@ -74,17 +77,20 @@ pub(crate) fn measure(setting: &CompareSetup<'_>, size: usize, results: &mut Res
         });
         servers.push(server);
     }
+
     for round in 0..setting.args.rounds {
         for (nth, operation) in OPERATIONS.into_iter().enumerate() {
             let mut order: Vec<usize> = (0..servers.len()).collect();
             if round % 2 == 1 {
                 order.reverse();
             }
+
             for at in order {
                 let mut config = config(operation);
                 config.seed = config.seed.wrapping_add(u64::from(round));
                 let (sample, outcome) =
                     measure_sample(&servers[at], &plan(&servers[at], requests), &mut Generator::new(&config)?)?;
+
                 if outcome.error_count() + outcome.nulls > 0 {
                     let reply = format!("{} nulls {}", outcome.nulls, outcome.errors_text());
                     return Err(BenchError::Refused { command: format!("{operation} on {}", found[at].server), reply });
@@ -93,6 +99,7 @@ pub(crate) fn measure(setting: &CompareSetup<'_>, size: usize, results: &mut Res
             }
         }
     }
+
     results.values.extend(found);
     Ok(())
 }
@@ -107,6 +114,7 @@ pub(crate) fn table(results: &[ValueResult], baseline: &str, args: &CompareArgs)
     }
     // The baseline first: the others are relative to it.
     servers.sort_by_key(|name| *name != baseline);
+
     let mut columns = vec!["value B".to_owned()];
     columns.extend(servers.iter().map(|name| format!("memory × data, {name}")));
     for operation in ["SET", "GET"] {
@@ -115,11 +123,13 @@ pub(crate) fn table(results: &[ValueResult], baseline: &str, args: &CompareArgs)
             format!("CPU of {operation}, {name}, {figure}")
         }));
     }
+
     let title = format!(
         "by value size, CPU as medians of {} rounds; data is keys of {} B and values; ratios against {baseline}",
         args.rounds, args.data.key_size
     );
     let mut table = Table::new(title, &columns.iter().map(String::as_str).collect::<Vec<_>>());
+
     let mut sizes: Vec<usize> = results.iter().map(|result| result.size).collect();
     sizes.dedup();
     for size in sizes {
@@ -130,6 +140,7 @@ pub(crate) fn table(results: &[ValueResult], baseline: &str, args: &CompareArgs)
             Some(result) => Shown::Number(result.bytes_per_key / data, 3),
             None => Shown::Empty,
         }));
+
         for nth in 0..OPERATIONS.len() {
             let cpu_ns = |name: &str| of(name).map(|result| median(&result.cpu_ns[nth]));
             row.extend(servers.iter().map(|name| match (cpu_ns(name), cpu_ns(baseline)) {

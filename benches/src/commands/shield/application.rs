@@ -77,6 +77,7 @@ impl Application {
             "select": format!("SELECT version, pg_sleep({QUERY_MS} / 1000.0) FROM rondache_bench WHERE id = $1"),
             "update": "UPDATE rondache_bench SET version = version + 1 WHERE id = $1 RETURNING version",
         });
+
         let (program, flag, script) = match args.language {
             Language::Node => ("node", "-e", include_str!("application.js")),
             Language::Python => ("python3", "-c", include_str!("application.py")),
@@ -86,6 +87,7 @@ impl Application {
         let mut child = command.spawn().context(|| format!("starting {program}"))?;
         let (input, output) =
             child.stdin.take().zip(child.stdout.take()).ok_or_else(|| server_error(program, "no pipes"))?;
+
         let pid = guard::register(child);
         let output = BufReader::new(output);
         let mut application = Self { pid, input, output, began: Instant::now(), is_writing: true, samples: Vec::new() };
@@ -104,10 +106,12 @@ impl Application {
     pub(super) fn sample(&mut self) -> Result<Sample> {
         let into_interval_ns = self.began.elapsed().as_nanos() % SAMPLE_INTERVAL.as_nanos();
         std::thread::sleep(SAMPLE_INTERVAL - Duration::from_nanos(into_interval_ns as u64));
+
         let mut line = String::new();
         writeln!(self.input, "{}", if self.is_writing { "write" } else { "pause" })
             .and_then(|()| self.output.read_line(&mut line))
             .context(|| "reading the application's counters".into())?;
+
         let counts: serde_json::Value = serde_json::from_str(&line)
             .map_err(|_| server_error("application", "it has ended: see its message above"))?;
         let [hits, held, loads, errors, writes, queue, writers] =

@@ -89,6 +89,7 @@ impl Callers {
         } else {
             CALLERS
         };
+
         let mut connections = Vec::new();
         let mut caches = Vec::new();
         for addr in addrs.iter().cycle().take(count) {
@@ -98,6 +99,7 @@ impl Callers {
                 caches.push((Cache::builder().read_timeout(Duration::from_secs(1)).build(client), OnceLock::new()));
             }
         }
+
         cmd("SET").arg(&other_key).arg("other").exec_async(&mut connections[0]).await?;
         Ok(Self { kind, other_key, connections, free: Mutex::new((0..count).collect()), caches })
     }
@@ -136,6 +138,7 @@ impl Callers {
             ClientKind::Getex => read.cmd("GETEX").arg(key),
             ClientKind::Hash => read.hget(key, "value"),
         };
+
         let cached = match self.kind {
             ClientKind::Mget => self.query::<((Option<String>, String),)>(caller, &read).await?.0.0,
             _ => self.query::<(Option<String>,)>(caller, &read).await?.0,
@@ -143,6 +146,7 @@ impl Callers {
         if cached.is_some() {
             return Ok(cached);
         }
+
         let Some(value) = origin.load().await? else { return Ok(None) };
         self.store(caller, key, &value).await?;
         Ok(Some(value))
@@ -170,6 +174,7 @@ impl Callers {
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;
                 continue;
             };
+
             let loaded = origin.load().await;
             let mut end = pipe();
             match &loaded {
@@ -181,6 +186,7 @@ impl Callers {
             self.query::<()>(caller, &end).await?;
             return loaded;
         }
+
         origin.load().await
     }
 }

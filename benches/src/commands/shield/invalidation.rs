@@ -18,18 +18,21 @@ const BASELINE_DURATION: Duration = Duration::from_secs(5);
 pub(super) fn measure(spec: &ServerSpec, keys: u64) -> Result<Table> {
     let cache = CacheServers::start(spec, "")?;
     let mut client = cache.client()?;
+
     print_note(&format!("Storing {keys} keys"));
     for first in (0..keys).step_by(KEYS_PER_REQUEST as usize) {
         let pair = |id: u64| format!(" {}:{id} v", if id.is_multiple_of(INVALIDATED_ONE_IN) { "gone" } else { "kept" });
         let request = format!("MSET{}\r\n", String::from_iter((first..keys.min(first + KEYS_PER_REQUEST)).map(pair)));
         client.pipeline(request.as_bytes(), 1, |_| {})?;
     }
+
     let mut table =
         Table::new(format!("INVALIDATE among {keys} keys"), &["", "seconds", "deleted", "GET p50 µs", "p99 µs"]);
     for (phase, request) in [("before", None), ("during", Some(["INVALIDATE", "gone:"])), ("after", None)] {
         let mut other = Client::connect(([127, 0, 0, 1], cache.ports()[1]).into())?;
         let began = Instant::now();
         let invalidation = request.map(|request| std::thread::spawn(move || other.call_ok(&request)));
+
         let mut times_us = Vec::new();
         while invalidation.as_ref().map_or(began.elapsed() < BASELINE_DURATION, |thread| !thread.is_finished()) {
             let key = format!("kept:{}", fastrand::u64(..keys));
@@ -37,9 +40,11 @@ pub(super) fn measure(spec: &ServerSpec, keys: u64) -> Result<Table> {
             client.call_ok(&["GET", &key])?;
             times_us.push(asked.elapsed().as_micros() as u64);
         }
+
         let reply = invalidation
             .map(|thread| thread.join().map_err(|_| server_error("the generator", "a thread has panicked"))?);
         let deleted = reply.transpose()?.map(|reply| reply.to_text()).unwrap_or_default();
+
         times_us.sort_unstable();
         let percentile = |percent: usize| times_us.get(times_us.len() * percent / 100).copied().unwrap_or(0).into();
         let seconds = Cell::Number(began.elapsed().as_secs_f64(), 1);

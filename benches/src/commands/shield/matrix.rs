@@ -64,6 +64,7 @@ pub(super) fn compare(servers: &[ServerSpec], loads_ms: &[u64]) -> Result<Vec<Ta
     let files = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
     let runtime = tokio::runtime::Runtime::new().context(|| "starting a runtime".into())?;
+
     let mut tables = Vec::new();
     for load_ms in loads_ms {
         let mut results = Vec::new();
@@ -74,6 +75,7 @@ pub(super) fn compare(servers: &[ServerSpec], loads_ms: &[u64]) -> Result<Vec<Ta
             let cells = run_all_cells(addrs, Duration::from_millis(*load_ms), spec.dialect == Dialect::Rondache);
             results.push(runtime.block_on(cells).map_err(|error| server_error(&spec.name, &error.to_string()))?);
         }
+
         let names: Vec<&str> = servers.iter().map(|spec| spec.name.as_str()).collect();
         tables.push(results_table(format!("Loads of {load_ms} ms: loads behind {}", names.join(" / ")), &results));
     }
@@ -121,17 +123,20 @@ async fn run_all_cells(addrs: Vec<SocketAddr>, load_time: Duration, is_shielded:
                 let stale = if *event == KeyEvent::OriginDown { "5m" } else { "0" };
                 cmd("SHIELD").arg(&["SET", &prefix, "WAIT", "800ms", "STALE", stale]).exec_async(&mut control).await?;
             }
+
             let kind = if *kind == ClientKind::Recipe && !is_shielded { ClientKind::Shared } else { *kind };
             let callers = Arc::new(Callers::connect(kind, &addrs, format!("{prefix}other")).await?);
             prepared.push((Cell { kind, event: *event, load_time, is_shielded }, prefix + "key", callers));
         }
     }
+
     // Start the test cases at staggered times, so that their bursts of reads do not coincide.
     let began = Instant::now() + READ_WAVE_INTERVAL;
     let step = READ_WAVE_INTERVAL / prepared.len() as u32;
     let spawn = |(nth, (cell, key, callers)): (u32, (Cell, _, _))| {
         tokio::spawn(cell.run(key, callers, control.clone(), began + step * nth))
     };
+
     let mut results = Vec::new();
     for task in Vec::from_iter((0..).zip(prepared).map(spawn)) {
         results.push(task.await??);
@@ -161,17 +166,20 @@ impl Cell {
         let origin = Arc::new(Origin { load_time: self.load_time, ..Origin::default() });
         sleep_until(at).await;
         origin.is_absent.store(self.event == KeyEvent::Absent, Relaxed);
+
         // Warm up with one load, unless the event needs a cold or absent key.
         if !matches!(self.event, KeyEvent::Cold | KeyEvent::Absent) {
             callers.get_or_load(0, &key, &origin).await?;
             origin.loads.store(0, Relaxed);
         }
+
         let began = at + self.write_round_duration() + Duration::from_secs(3);
         let mut tasks = JoinSet::new();
         for caller in 0..CALLERS {
             tasks.spawn(self.run_caller(caller, key.clone(), callers.clone(), origin.clone(), began));
         }
         self.trigger_event(&key, &callers, &origin, control, began).await?;
+
         let mut all = CellStats::default();
         for seen in tasks.join_all().await {
             all.failures += seen.failures;
@@ -192,6 +200,7 @@ impl Cell {
         let before = Duration::from_millis(50);
         sleep_until(began - before).await;
         origin.is_down.store(self.event == KeyEvent::OriginDown, Relaxed);
+
         match self.event {
             KeyEvent::Cold | KeyEvent::Absent => {}
             KeyEvent::Deleted => cmd("DEL").arg(key).exec_async(&mut control).await?,
@@ -202,6 +211,7 @@ impl Cell {
                     sleep_until(began + self.write_round_duration() * round - before).await;
                     origin.version.fetch_add(1, Relaxed);
                     cmd("DEL").arg(key).exec_async(&mut control).await?;
+
                     sleep(before + self.load_time / 2).await;
                     let version = origin.version.fetch_add(1, Relaxed) + 1;
                     match self.event {
@@ -228,6 +238,7 @@ impl Cell {
             if wave + READ_WAVE_INTERVAL / 2 < Instant::now() {
                 continue;
             }
+
             sleep_until(wave).await;
             let asked = Instant::now();
             match callers.get_or_load(caller, &key, &origin).await {
@@ -237,6 +248,7 @@ impl Cell {
                 Ok(_) => {}
                 Err(_) => seen.failures += 1,
             }
+
             // Record delays only for clients that the server blocks. `Recipe` and `Rust` wait in their own process
             // instead.
             let holds_connection = !matches!(self.kind, ClientKind::Recipe | ClientKind::Rust);

@@ -93,6 +93,7 @@ struct Outcome {
 pub fn run(args: &ShieldArgs) -> Result<()> {
     let servers = args.servers.selected_servers()?;
     let scenarios = if args.scenarios.is_empty() { Scenario::value_variants() } else { &args.scenarios };
+
     let mut tables = Vec::new();
     for scenario in scenarios {
         match scenario {
@@ -105,6 +106,7 @@ pub fn run(args: &ShieldArgs) -> Result<()> {
             _ => tables.extend(scenario.compare(args, &servers)?),
         }
     }
+
     output::print(&tables, args.format)
 }
 
@@ -158,12 +160,14 @@ impl Scenario {
         };
         application::create_rows(plan.keys)?;
         cache.fill(plan)?;
+
         let mut ports = cache.ports();
         if self == Self::Writers {
             // Connect only to the first two nodes, because the third will be killed. A DEL sent to it could be lost and
             // leave a stale value, which would not be the cache's fault.
             ports.truncate(2);
         }
+
         let mut application = Application::start(args, plan, &ports)?;
         let mut outcome = match self {
             Self::Expiry => measure_hot_key(&cache, &mut application, &["EXPIRE", "page:0", "2"]),
@@ -172,6 +176,7 @@ impl Scenario {
             Self::Restart => measure_cold_restart(&mut cache, &mut application, plan),
             _ => measure_concurrent_writes(&mut cache, &mut application, args.seconds),
         }?;
+
         let reads = sum(&application.samples, |sample| sample.hits + sample.loads);
         outcome.figures.push(("reads/s", Cell::Number(reads as f64 / application.elapsed_s(), 0)));
         outcome.figures.push(("errors", sum(&application.samples, |sample| sample.errors).into()));
@@ -214,6 +219,7 @@ fn measure_mass_expiry(application: &mut Application, plan: ApplicationPlan) -> 
         let loads = sum(application.sample_for(0.95)?, |sample| sample.loads);
         points.push((began_s, loads as f64 / (application.elapsed_s() - began_s)));
     }
+
     let average = sum(&application.samples, |sample| sample.loads) as f64 / application.elapsed_s();
     let peak = points.iter().map(|point| point.1).fold(0.0, f64::max);
     let figures = vec![
@@ -235,6 +241,7 @@ fn measure_cold_restart(
     cache.restart()?;
     let began_s = application.elapsed_s();
     let samples = application.sample_for(25.0)?;
+
     let is_cold = |some: &&[Sample]| sum(some, |sample| sample.hits) <= 9 * sum(some, |sample| sample.loads);
     let warm_s = samples.windows(5).rfind(is_cold).map_or(0.0, |some| some[2].at_s - began_s);
     let origin_s = 0.9 * f64::from(plan.keys * QUERY_MS) / f64::from(1000 * ORIGIN_CONNECTIONS);
@@ -253,11 +260,13 @@ fn measure_concurrent_writes(cache: &mut CacheServers, application: &mut Applica
     let mut wrong = 0;
     let mut rounds = 0;
     let mut points = vec![(0.0, 0.0)];
+
     while application.elapsed_s() < f64::from(seconds) {
         application.is_writing = true;
         application.sample_for(8.0)?;
         cache.stop_or_restart_last_node()?;
         application.sample_for(2.0 * fastrand::f64())?;
+
         application.is_writing = false;
         let until_s = application.elapsed_s() + 30.0;
         while application.sample()?.writers > 0 {
@@ -265,11 +274,13 @@ fn measure_concurrent_writes(cache: &mut CacheServers, application: &mut Applica
                 return Err(server_error("application", "a write has no end"));
             }
         }
+
         application.sample_for(3.0 * LEASE.as_secs_f64())?;
         wrong += cache.count_stale_pages(&application::row_versions()?)?;
         rounds += 1;
         points.push((application.elapsed_s(), wrong as f64));
     }
+
     let figures = vec![
         ("rounds", Cell::from(rounds)),
         ("writes", sum(&application.samples, |sample| sample.writes).into()),

@@ -219,11 +219,13 @@ impl RemoteStore {
         if self.is_breaker_open(&breakers, name) {
             return;
         }
+
         let owner = self.owner(name).map(|owner| owner.name());
         tracing::warn!(
             node = owner.as_deref(),
             "a node does not reply in time: its keys are loaded without it until it does"
         );
+
         let client = self.with_deadline.clone();
         let limit = self.timeout;
         let probe = key_command("EXISTS", name, Purpose::Table);

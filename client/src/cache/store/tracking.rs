@@ -137,6 +137,7 @@ impl TrackingConn {
     async fn ping_until_owner_changes(self: Arc<Self>, inner: Arc<Inner>, mut before: Arc<Topology>) {
         let owns =
             |topology: &Topology, slot| topology.owner(slot).is_some_and(|owner| Arc::ptr_eq(owner, &self.owner));
+
         while !inner.is_closed() {
             let next = Instant::now() + PING_INTERVAL;
             let topology = inner.topology();
@@ -146,11 +147,13 @@ impl TrackingConn {
                 break;
             }
             before = topology;
+
             if self.conn.is_up() {
                 let _ = self.request(&Cmd::new("PING")).await;
             }
             sleep_until(next).await;
         }
+
         self.conn.close();
     }
 }
@@ -174,6 +177,7 @@ impl Tracker {
         if !inner.is_ready() || !owner.is_responsive() {
             return None;
         }
+
         let feed = self.connection_to(inner, owner, listeners);
         let tracked = TrackingGuarantee { reports: Arc::clone(&feed.reports), gaps: feed.reports.gaps.load(SeqCst) };
         match feed.request(get).await {
@@ -200,6 +204,7 @@ impl Tracker {
         if let Some((feed, _)) = tracking_conns.iter().find(|(feed, _)| Arc::ptr_eq(&feed.owner, owner)) {
             return Arc::clone(feed);
         }
+
         let reports = Arc::new(InvalidationStream {
             listeners: Arc::clone(listeners),
             began: Instant::now(),
@@ -210,6 +215,7 @@ impl Tracker {
         config.observers.push(reports.clone());
         let conn = Conn::new(owner.addr.clone(), Arc::new(config), Arc::clone(&inner.runtime));
         let feed = Arc::new(TrackingConn { owner: Arc::clone(owner), conn, reports });
+
         let watcher = tokio::spawn(Arc::clone(&feed).ping_until_owner_changes(Arc::clone(inner), inner.topology()));
         tracking_conns.push((Arc::clone(&feed), AbortOnDropHandle::new(watcher)));
         feed

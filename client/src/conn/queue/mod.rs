@@ -193,6 +193,7 @@ impl Queue {
         encode: impl FnOnce(&mut Vec<u8>) -> usize,
     ) -> Result<(u32, Option<Waker>), Refusal> {
         self.check_can_enqueue()?;
+
         let number = self.first_number + self.in_flight.len() as u64;
         let gathered = (commands != 1).then(|| Vec::with_capacity(commands.min(1024) as usize));
         let waiting = ReplySlot::Waiting { number, waker: waker.clone(), gathered };
@@ -267,6 +268,7 @@ impl Queue {
         let first_len = encode(&mut self.out);
         let executable_after_bytes = self.enqueued_bytes + first_len as u64;
         self.enqueued_bytes += (self.out.len() - before) as u64;
+
         self.in_flight.push_back(PendingRequest {
             slot,
             replies_left: commands,
@@ -380,10 +382,12 @@ impl Queue {
                 self.first_number += 1;
                 self.share_reply_with_merged_gets(&value, wakers);
             }
+
             if let Some(slot) = self.slots.get_mut(index as usize) {
                 store_reply(slot, value, is_last, wakers);
             }
         }
+
         if self.in_flight.is_empty() {
             self.earliest = None;
         }
@@ -397,6 +401,7 @@ impl Queue {
         if self.earliest.is_none_or(|earliest| earliest > now) {
             return;
         }
+
         self.earliest = None;
         for pending in self.in_flight.iter_mut().filter(|pending| pending.slot != NO_WAITER) {
             if pending.deadline <= now {
@@ -426,6 +431,7 @@ impl Queue {
                 );
             }
         }
+
         (self.out, self.mergeable_at) = (Vec::new(), None);
         (self.taken_len, self.enqueued_bytes) = (0, 0);
         self.earliest = None;
@@ -484,6 +490,7 @@ fn store_reply(slot: &mut ReplySlot, value: Value, is_last: bool, wakers: &mut V
     let ReplySlot::Waiting { gathered, .. } = slot else {
         return;
     };
+
     let outcome = match gathered {
         None => Outcome::One(value),
         Some(values) => {
@@ -494,6 +501,7 @@ fn store_reply(slot: &mut ReplySlot, value: Value, is_last: bool, wakers: &mut V
             Outcome::Many(std::mem::take(values))
         }
     };
+
     if let ReplySlot::Waiting { waker, .. } = std::mem::replace(slot, ReplySlot::Done(outcome)) {
         wakers.push(waker);
     }

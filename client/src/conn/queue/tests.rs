@@ -111,15 +111,18 @@ fn a_request_that_timed_out_does_not_shift_the_replies() {
     let a = enqueue(&mut queue, 1, plus_ms(now, 10));
     let b = enqueue(&mut queue, 1, plus_ms(now, 50));
     assert_eq!(queue.earliest_deadline(), Some(plus_ms(now, 10)));
+
     let mut wakers = Vec::new();
     queue.fail_timed_out_requests(plus_ms(now, 20), &mut wakers);
     assert_eq!(wakers.len(), 1);
     assert_eq!(queue.earliest_deadline(), Some(plus_ms(now, 50)));
+
     let failed = queue.poll_reply_slot(a, Waker::noop());
     assert!(
         matches!(failed, Some(Outcome::Failed(Failure { kind: FailureKind::Timeout, sent: true, .. }))),
         "{failed:?}"
     );
+
     deliver_integers(&mut queue, [1, 2]);
     assert_eq!(poll_integer_reply(&mut queue, b), Some(2));
 }
@@ -129,10 +132,12 @@ fn a_request_that_was_not_wholly_written_was_not_executed() {
     let mut queue = connected_queue();
     let now = Instant::now();
     let slots = [1, 1, 2].map(|commands| enqueue(&mut queue, commands, now));
+
     let mut wakers = Vec::new();
     // Each command has ten bytes. The first was written completely, the second partly.
     queue.fail_all(&LinkError::ClosedByPeer, 19, &mut wakers);
     assert_eq!(wakers.len(), 3);
+
     let sent: Vec<bool> = slots
         .into_iter()
         .map(|slot| match queue.poll_reply_slot(slot, Waker::noop()) {
@@ -181,10 +186,12 @@ fn bytes_count_until_they_are_written() {
         2000
     };
     assert!(queue.enqueue(1, now, Waker::noop(), long).is_ok(), "alone, a long command passes");
+
     let mut taken = Vec::new();
     queue.take_output(&mut taken);
     let refused = queue.enqueue(1, now, Waker::noop(), long);
     assert!(matches!(refused, Err(Refusal::Busy(BusyLimit::QueuedBytes(1000)))), "{refused:?}");
+
     queue.mark_output_written();
     assert!(queue.enqueue(1, now, Waker::noop(), long).is_ok());
 }
@@ -202,14 +209,17 @@ proptest! {
         let mut queue = Queue::new(QueueLimits { in_flight: 100, bytes: 10_000 });
         let start = Instant::now();
         queue.status = Status::Up;
+
         let mut next = 0i64;
         let mut answered = 0i64;
         let mut clock = 0u64;
         let mut waiting: Vec<(u32, i64)> = Vec::new();
+
         for (step, choice) in steps {
             // The output is written at once, so that the limit on queued bytes has no effect here.
             queue.take_output(&mut Vec::new());
             queue.mark_output_written();
+
             match step {
                 0 | 1 if waiting.len() < 50 && next - answered < 90 => {
                     waiting.push((enqueue(&mut queue, 1, plus_ms(start, clock + 20 * choice as u64)), next));
@@ -228,6 +238,7 @@ proptest! {
                     queue.fail_timed_out_requests(plus_ms(start, clock), &mut Vec::new());
                 }
             }
+
             waiting.retain(|(slot, number)| match queue.poll_reply_slot(*slot, Waker::noop()) {
                 None => true,
                 Some(Outcome::One(value)) => {

@@ -89,6 +89,7 @@ impl ReadSelector {
         let owner = nodes.iter().position(|node| node.is_owner);
         let fallback = owner.or((!nodes.is_empty()).then_some(0));
         let usable = || (0..nodes.len()).filter(|at| nodes[*at].is_available && is_allowed(*at));
+
         let chosen = match self.policy {
             ReadPolicy::OwnerOnly => owner,
             ReadPolicy::RoundRobin => {
@@ -129,6 +130,7 @@ fn choose_by_weight<I: Iterator<Item = usize>>(
         left -= weight(*at);
         left < 0.0
     });
+
     // Fall back to a uniform choice if all weights are zero, or rounding left no node chosen.
     found.or_else(|| nth_wrapping(&usable, rng.usize(..)))
 }
@@ -143,6 +145,7 @@ fn faster_of_two<I: Iterator<Item = usize>>(
     if count < 2 {
         return usable().next();
     }
+
     let first = rng.usize(..count);
     let second = (first + rng.usize(1..count)) % count;
     let first = usable().nth(first)?;

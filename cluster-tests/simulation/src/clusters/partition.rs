@@ -20,6 +20,7 @@ pub(super) fn cut_in_two(world: &mut World) {
     let side = BTreeSet::from_iter(world.random.choose_multiple(hosts.iter().copied(), count));
     let without_quorum = if count * 2 < hosts.len() { side.clone() } else { BTreeSet::from_iter(hosts) };
     world.history.cut_off.clone_from(&without_quorum);
+
     let cut_ms = world.now_ms;
     let is_one_way = world.random.u8(..4) == 0;
     // In a one-way cut the minority still gets slot table updates, and gives up its slots. So expect no node to keep
@@ -28,9 +29,11 @@ pub(super) fn cut_in_two(world: &mut World) {
     world.cut_off(&side, is_one_way);
     let ms = world.random.u64(500..4 * QUORUM_LOSS_DETECTION_MS);
     world.run(ms);
+
     world.heal();
     let healed_ms = world.now_ms;
     check_minority_replies(world, cut_ms + QUORUM_LOSS_DETECTION_MS..healed_ms, &owners);
+
     let ms = world.random.u64(0..3_000);
     world.run(ms);
     world.settle(SETTLE_TIMEOUT_MS);
@@ -45,6 +48,7 @@ fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners:
         if !while_ms.contains(called_ms) || !while_ms.contains(told_ms) {
             continue;
         }
+
         let is_owner =
             ask.slots().iter().all(|slot| owners.get(&world.options.actual_slot_of_tag(*slot)) == Some(host));
         let is_right = match outcome {
@@ -52,6 +56,7 @@ fn check_minority_replies(world: &World, while_ms: std::ops::Range<u64>, owners:
             Ok(_) if ask.is_write() => false,
             Ok(reads) => reads.iter().all(|(of, read)| *values.entry((*host, *of)).or_insert(*read) == *read),
         };
+
         if !is_right {
             world.fail(&format!(
                 "host {host}, without a quorum, answered {ask:?} of {called_ms} ms with {outcome:?} at {told_ms} ms; owners \

@@ -66,12 +66,14 @@ pub(super) fn slow_down_one_node(world: &mut World) {
         world.history.answered - before
     };
     let usual = answers_in_5_s(world);
+
     world.slow_down([host]);
     world.run(SLOW_NODE_REPLACED_MS);
     let answers = answers_in_5_s(world);
     if answers < usual / 2 {
         world.fail(&format!("beside a slow node, clients of the others got {answers} replies in place of {usual}"));
     }
+
     recover(world);
     world.hosts_without_clients.clear();
 }
@@ -95,6 +97,7 @@ pub(super) fn push_on_both_sides(world: &mut World) {
     world.settle(SETTLE_TIMEOUT_MS);
     world.cut_off(&BTreeSet::from([0]), false);
     world.run(5_000);
+
     let list = format!("jobs:{}", world.now_ms);
     let losses = world.reported_losses();
     let mut pushes = [world.random.i64(1..5), world.random.i64(50..200)];
@@ -103,6 +106,7 @@ pub(super) fn push_on_both_sides(world: &mut World) {
         (0..count).for_each(|_| drop(world.run_at_host(host, &format!("RPUSH {list} job"))));
         world.run_for_random(0..1_000);
     }
+
     recover(world);
     let length = world.run_at_host(world.serving_host_by_slot()[&0], &format!("LLEN {list}"));
     if length != Value::Integer(pushes[0].max(pushes[1])) || world.reported_losses() == losses {

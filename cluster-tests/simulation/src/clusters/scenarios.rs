@@ -114,10 +114,12 @@ impl Scenario {
             }
             _ => random.u8(..4) > 0,
         });
+
         let is_whole = random.u8(..if matches!(self, Self::Returning | Self::Restart) { 2 } else { 6 }) == 0;
         let skew_ms_max = if random.bool() { random.i64(0..2_000) } else { 0 };
         let replicas = 1 + usize::from(random.u8(..4) == 0);
         let options = Options { write_acks, skew_ms_max, replicas, is_whole, ..Options::default() };
+
         match self {
             Self::Majority => {
                 let write_acks = random.usize(1..=replicas);
@@ -169,12 +171,14 @@ impl Scenario {
             Self::BootApart | Self::BootFewer => 6..7,
             _ => 3..6,
         });
+
         world.set_clients_running(false);
         world.start(nodes);
         world.settle(SETTLE_TIMEOUT_MS);
         world.history.unfilled_slots = world.options.slots;
         world.write_canary_keys();
         world.set_clients_running(true);
+
         world.is_strict = matches!(
             self,
             Self::Calm | Self::Several | Self::Replicas | Self::SingleLinkCut | Self::Upgrade | Self::FullRows
@@ -185,6 +189,7 @@ impl Scenario {
                 recover(world);
             });
         }
+
         for _ in 0..world.random.usize(2..4) {
             world.run(1_000);
             match self {
@@ -222,10 +227,12 @@ impl Scenario {
                 Self::BootApart => booting::boot_on_two_sides(world),
                 Self::BootFewer => booting::boot_fewer_nodes(world),
             }
+
             world.end_round();
             world.history.cut_off.clear();
             world.history.minority_replies.clear();
         }
+
         recover(world);
         world.end_round();
         world.set_clients_running(false);
@@ -272,6 +279,7 @@ fn play_single_fault(world: &mut World) {
             world.set_clock_skew(host, skew_ms);
         }
     }
+
     world.run_for_random(200..2_000);
     world.settle(SETTLE_TIMEOUT_MS);
     world.heal();
@@ -305,9 +313,11 @@ fn play_overlapping_faults(world: &mut World) {
             11 => world.slow_down([host]),
             _ => world.heal(),
         }
+
         world.break_random_wire();
         world.run_for_random(50..3_000);
     }
+
     recover(world);
 }
 
@@ -317,6 +327,7 @@ fn play_partition(world: &mut World) {
     world.cut_off(&side, is_one_way);
     let ms = world.random.u64(500..2 * FORGET_AFTER.as_millis() as u64);
     world.run(ms);
+
     if world
         .hosts
         .iter()
@@ -325,6 +336,7 @@ fn play_partition(world: &mut World) {
     {
         world.reached.insert(CoveragePoint::Forgotten);
     }
+
     if world.random.u8(..5) == 0 {
         let host = world.random_active_host();
         world.churn_catalog(host);
@@ -357,6 +369,7 @@ fn play_stepwise_heal_with_crash(world: &mut World) {
         world.run(CHANGE_LISTS_EMPTY_AFTER_MS);
         world.set_clients_running(true);
     }
+
     world.history.cut_off.extend(0..world.hosts.len());
     let mut hosts = world.active_hosts();
     world.random.shuffle(&mut hosts);
@@ -364,10 +377,12 @@ fn play_stepwise_heal_with_crash(world: &mut World) {
         world.cut_off(&BTreeSet::from([host]), false);
         world.run_for_random(0..5_000);
     }
+
     // Heal in part: the two isolated nodes reach only each other, or one of them rejoins the rest, or both do.
     let side = BTreeSet::from_iter(hosts[..2].iter().copied().filter(|_| world.random.u8(..4) > 0));
     world.heal();
     world.cut_off(&side, false);
+
     let killed = hosts[world.random.usize(..3)];
     let ms = world.random.u64(..2_500);
     world.run(ms);
@@ -382,6 +397,7 @@ fn play_return_then_crash(world: &mut World) {
     let ms = world.random.u64(1_500..8_000);
     world.history.cut_off.extend(0..world.hosts.len());
     let away = BTreeSet::from([host, if world.random.u8(..3) == 0 { world.random_active_host() } else { host }]);
+
     if world.random.bool() {
         away.iter().for_each(|host| world.freeze(*host, ms));
     } else {
@@ -389,11 +405,13 @@ fn play_return_then_crash(world: &mut World) {
     }
     world.run(ms);
     world.heal();
+
     if world.random.u8(..6) == 0 {
         world.drop_coordinator_messages_to(host);
         world.run(8_000);
         return recover(world);
     }
+
     let any = world.random_active_host();
     let kills_others = world.random.u8(..3) == 0;
     let ms = world.random.u64(..600).saturating_sub(200);
@@ -409,9 +427,11 @@ fn play_frozen_quorum(world: &mut World) {
     let ms = world.random.u64(1_500..9_000);
     world.random.shuffle(&mut hosts);
     world.history.cut_off.extend(0..world.hosts.len());
+
     let awake = world.random.usize(1..=hosts.len() / 2);
     hosts[awake..].iter().for_each(|host| world.freeze(*host, ms));
     world.run(ms);
+
     match world.random.u8(..4) {
         0 => world.cut_off(&BTreeSet::from([hosts[0]]), false),
         _ => world.kill(hosts[0]),
@@ -424,14 +444,17 @@ fn play_node_isolation(world: &mut World) {
     if !world.can_lose_one_node() {
         return;
     }
+
     let host = world.random_active_host();
     world.hosts_without_clients.insert(host);
     // Let the commands in progress finish before the host is cut off.
     world.run(500);
+
     let side = BTreeSet::from([host]);
     world.cut_off(&side, false);
     // The cut may be shorter or longer than a failover takes.
     world.run_for_random(500..12_000);
+
     world.heal();
     world.run_for_random(0..3_000);
     world.settle(SETTLE_TIMEOUT_MS);
@@ -442,9 +465,11 @@ fn play_brief_recovery_then_failure(world: &mut World) {
     if !world.can_lose_one_node() {
         return;
     }
+
     world.run_for_random(500..2_000);
     world.set_clients_running(false);
     world.settle(SETTLE_TIMEOUT_MS);
+
     let host = world.random_active_host();
     let is_killed = world.random.bool();
     for _ in 0..if is_killed { 1 } else { 2 } {
@@ -458,6 +483,7 @@ fn play_brief_recovery_then_failure(world: &mut World) {
         world.heal();
         world.run_for_random(100..500);
     }
+
     if is_killed {
         world.kill_if_quorum_remains(host);
     }
@@ -501,12 +527,14 @@ fn play_crash_of_all_nodes(world: &mut World) {
         let side = random_partition_side(world);
         world.cut_off(&side, false);
     }
+
     world.random.shuffle(&mut hosts);
     for host in hosts {
         world.restart(host);
         let ms = if world.random.bool() { world.random.u64(..4_000) } else { 10 };
         world.run(ms);
     }
+
     world.heal();
     world.settle(SETTLE_TIMEOUT_MS);
 }
@@ -528,6 +556,7 @@ fn play_cluster_restart(world: &mut World) {
         if stop > 0 && world.random.u8(..4) == 0 {
             (0..world.hosts.len()).for_each(|host| world.kill(host));
         }
+
         world.hosts.iter().for_each(|host| host.disk.set_full(false));
         for_each_host_in_random_order(world, World::terminate);
         let is_running = |world: &World| world.hosts.iter().any(|host| host.node.is_some());
@@ -535,11 +564,13 @@ fn play_cluster_restart(world: &mut World) {
         if is_running(world) {
             world.fail("a node does not stop");
         }
+
         if world.random.bool() {
             world.shuffle_disks();
         }
         world.hosts[0].disk.set_full(world.random.u8(..6) == 0);
         for_each_host_in_random_order(world, World::restart);
+
         // The wait for the last members is short, so a random time would hardly ever fall into it.
         let pause_ms = world.random.u64(..5_000);
         let stops_during_wait = world.random.u8(..3) == 0;
@@ -548,6 +579,7 @@ fn play_cluster_restart(world: &mut World) {
             !stops_during_wait || !nodes.any(|node| node.node.snapshots.awaits_members())
         });
     }
+
     world.settle(SETTLE_TIMEOUT_MS);
 }
 

@@ -28,6 +28,7 @@ fn shield_limits_loads_and_waits_and_converges_while_owners_change() {
         world.start(4);
         world.settle(SETTLE_TIMEOUT_MS);
         world.set_clients_running(true);
+
         for allows_concurrent_loads in [false, true] {
             world.look_aside.allows_concurrent_loads = allows_concurrent_loads;
             play_handoff_or_failover(&mut world);
@@ -43,10 +44,12 @@ fn play_handoff_or_failover(world: &mut World) {
     let compared = world.look_aside.compared;
     world.look_aside.read_ms_max = 2 * WAIT_MS + HANDOFF_DELAY_MS_MAX;
     world.look_aside.is_writing = true;
+
     // Keep clients away from this host: a DEL that is lost with its entry node would leave a stale value, through no
     // fault of the cache.
     world.hosts_without_clients.insert(host);
     world.run(2_000);
+
     match world.random.u8(..4) {
         0 => world.terminate_if_enough_remain(host),
         1 => assert!(world.try_add_node()),
@@ -59,10 +62,12 @@ fn play_handoff_or_failover(world: &mut World) {
             world.cut_off(&BTreeSet::from([host]), false);
         }
     }
+
     let ms = world.random.u64(..1_500);
     world.run(ms);
     world.look_aside.is_writing = false;
     world.run(CONVERGENCE_TIME_MS + 1_000);
+
     world.heal();
     world.restart_all();
     world.settle(SETTLE_TIMEOUT_MS);

@@ -128,6 +128,7 @@ impl Wires {
             if wire.breaks_ms.is_some_and(|breaks_ms| now_ms >= breaks_ms) {
                 given_up.push(*id);
             }
+
             let Some(since_ms) = wire.held_since_ms else { continue };
             if now_ms - since_ms > wire.patience_ms {
                 given_up.push(*id);
@@ -188,6 +189,7 @@ impl Wire {
             self.held[side].push_back(std::mem::take(bytes));
             return None;
         }
+
         let at_ms = now_ms + network.delay_ms(random, hosts);
         let bytes_per_s = stream_bytes_per_s.filter(|_| side == 0 && self.used_for != WirePurpose::Forward);
         let sending_ms = bytes_per_s.map_or(0, |bytes_per_s| bytes.len() as u64 * 1_000 / bytes_per_s);

@@ -66,6 +66,7 @@ fn member_that_leaves_is_dead_at_once_and_soon_forgotten() {
     let mut net = Network::new(5, 5);
     net.run_ms(500);
     let leaver = net.identity(2);
+
     net.update_member_info(2, |info| info.is_leaving = true);
     net.run_ms(500);
     net.depart(2);
@@ -75,6 +76,7 @@ fn member_that_leaves_is_dead_at_once_and_soon_forgotten() {
         let health = net.view(at).members.get(&leaver.id).map(|member| member.health);
         assert_eq!(health, Some(Health::Dead), "at {at}");
     }
+
     net.run_ms(12_000);
     assert!([0, 1, 3, 4].iter().all(|at| !net.view(*at).members.contains_key(&leaver.id)));
     assert!(net.view(0).has_quorum());
@@ -89,15 +91,18 @@ fn dead_members_are_forgotten_only_with_a_quorum_or_by_an_operator() {
     }
     net.run_ms(FORGET_DEAD_AFTER.as_millis() as u64 + 15_000);
     assert!(!net.view(0).has_quorum() && net.view(0).members.len() == 5);
+
     let view = net.view(0);
     let me = net.view(0).oldest().expect("a member").info.identity.id;
     assert!(!net.forget(0, me));
     for dead in view.members.values().filter(|member| !member.may_serve()).take(2) {
         assert!(net.forget(0, dead.info.identity.id));
     }
+
     net.run_ms(5_000);
     assert!(net.view(0).has_quorum() && net.view(1).has_quorum());
     assert_eq!(net.view(1).members.len(), 3, "the quorum may not last");
+
     net.run_ms(7_000);
     assert_eq!(net.view(1).members.len(), 2, "with a quorum the third is forgotten by time");
 }
@@ -110,12 +115,14 @@ fn restarted_node_replaces_its_dead_run_in_the_quorum() {
     net.crash(2);
     net.run_ms(5_000);
     assert!(!net.view(0).has_quorum());
+
     net.restart(2, 0);
     net.run_ms(1_000);
     for at in [0, 2] {
         let view = net.view(at);
         assert_eq!((view.members.len(), view.quorum_population(), view.live().count()), (4, 3, 2), "at {at}");
     }
+
     net.crash(2);
     net.run_ms(5_000);
     assert_eq!((net.view(0).quorum_population(), net.view(0).live().count()), (3, 1), "one place, whoever died there");
@@ -173,6 +180,7 @@ fn isolated_node_does_not_make_others_declare_live_members_dead() {
         net.partition(&[2]);
         net.run_ms(20_000);
         assert_eq!((net.view(0).live().count(), net.view(2).live().count()), (2, 1), "seed {seed}");
+
         net.heal();
         for _ in 0..200 {
             net.run_ms(50);
@@ -205,10 +213,12 @@ fn no_member_is_suspect_five_seconds_after_a_partition_has_healed() {
         let count = random.usize(3..9);
         let mut net = Network::new(seed, count);
         net.run_ms(2_000);
+
         net.partition(&(0..random.usize(1..=count / 2)).collect::<Vec<_>>());
         net.run_ms(random.u64(1_000..40_000));
         net.heal();
         net.run_ms(5_000);
+
         for at in 0..count {
             let view = net.view(at);
             let unwell = view.members.values().filter(|member| member.health != Health::Alive);
@@ -237,6 +247,7 @@ fn frozen_member_comes_back_and_declares_no_live_member_dead() {
 fn replayed_datagrams_declare_no_member_dead() {
     let mut net = Network::new(10, 4);
     net.run_ms(1000);
+
     net.recorded = Some(Vec::new());
     // Each member reports a refused connection only after the previous report has expired.
     for at in [0, 1, 2] {
@@ -245,6 +256,7 @@ fn replayed_datagrams_declare_no_member_dead() {
     }
     let deaths: u64 = (0..4).map(|at| net.refuted_deaths(at)).sum();
     assert!((0..4).all(|at| net.view(at).live().count() == 4));
+
     net.replay_recorded_datagrams();
     for _ in 0..50 {
         net.run_ms(50);
@@ -271,6 +283,7 @@ fn refuted_suspicion_has_no_consequence() {
     let mut net = Network::new(1, 4);
     net.run_ms(1000);
     let suspect = net.identity(3);
+
     net.freeze(3);
     let is_suspected = |net: &mut Network| (0..3).any(|at| net.view(at).members[&suspect.id].health == Health::Suspect);
     let frozen_at_ms = net.now_ms();
@@ -278,6 +291,7 @@ fn refuted_suspicion_has_no_consequence() {
         net.run_ms(10);
         assert!(net.now_ms() < frozen_at_ms + 2000, "nobody suspects it");
     }
+
     net.thaw(3);
     net.run_ms(5000);
     assert!((0..4).all(|at| net.view(at).is_alive(&suspect)));
@@ -302,13 +316,16 @@ fn measure_death_detection(seed: u64, count: usize, loss: f64) -> DetectionTimeA
     let mut net = Network::new(seed, count);
     net.loss = loss;
     net.run_ms(8000);
+
     let before = net.bytes_sent();
     net.run_ms(4000);
     let calm = net.bytes_sent();
+
     let victim = (seed as usize * 7) % count;
     let identity = net.identity(victim);
     net.crash(victim);
     let died_ms = net.now_ms();
+
     let others: Vec<usize> = (0..count).filter(|at| *at != victim).collect();
     let mut unaware = others.clone();
     while !unaware.is_empty() && net.now_ms() < died_ms + 60_000 {
@@ -316,12 +333,14 @@ fn measure_death_detection(seed: u64, count: usize, loss: f64) -> DetectionTimeA
         unaware.retain(|at| net.view(*at).is_alive(&identity));
     }
     let known_ms = net.now_ms() - died_ms;
+
     net.run_ms(2000);
     let after = net.bytes_sent();
     let busy_ms = net.now_ms() - died_ms;
     let rate = |from: &[u64], to: &[u64], ms: u64| {
         others.iter().map(|at| (to[*at] - from[*at]) * 1000 / ms).max().unwrap_or_default()
     };
+
     let false_deaths = others.iter().filter(|at| net.refuted_deaths(**at) > 0).count();
     assert_eq!(false_deaths, 0, "seed {seed}: living members were held for dead");
     DetectionTimeAndTraffic { known_ms, calm_rate: rate(&before, &calm, 4000), busy_rate: rate(&calm, &after, busy_ms) }

@@ -93,12 +93,14 @@ impl Network {
             delay_ms_max: 2,
             recorded: None,
         };
+
         for (at, info) in infos.into_iter().enumerate() {
             let sealer = new_sealer(&info);
             let mut membership = new_membership(info, rng.u64(..), 0);
             membership.on_seed_member_list(0, entries.clone());
             // Discard the initial gossip: all nodes already know each other.
             membership.take_outputs();
+
             let condition = ProcessState::Running;
             net.nodes.push(Node { membership, sealer, condition, side: 0, backlog: vec![], bytes_sent: 0 });
             let due_ms = rng.u64(..100);
@@ -243,6 +245,7 @@ impl Network {
                 self.schedule(due_ms, to, NetworkDelivery::Tick);
             }
         }
+
         self.dispatch_outputs(to);
     }
 
@@ -254,6 +257,7 @@ impl Network {
                     let datagram = self.nodes[from].sealer.seal(&payload).expect("there are numbers left");
                     assert!(datagram.len() <= DATAGRAM_LEN_MAX, "a datagram of {} bytes", datagram.len());
                     self.nodes[from].bytes_sent += datagram.len() as u64 + UDP_OVERHEAD_BYTES;
+
                     let is_lost = self.rng.f64() < self.loss;
                     // Drop datagrams to the sender itself. They occur when it has taken over a dead member's address.
                     let to = self.by_ip.get(&to.ip()).copied().filter(|to| *to != from);

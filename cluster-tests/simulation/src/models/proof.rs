@@ -84,6 +84,7 @@ impl World {
         self.past.push(action);
         let now = self.past.len() as u64;
         let runs = self.current_runs();
+
         match action {
             Action::Start(at) => {
                 self.nodes[at].run = Some(NodeRun { dir_id: at as u64, generation: now });
@@ -108,6 +109,7 @@ impl World {
                     owned: held.clone(),
                     held,
                 };
+
                 for node in self.nodes.iter_mut().filter(|node| node.run.is_some()) {
                     (node.run, node.saved) = (None, self.value);
                     (node.disk.snapshot, node.disk.stayed) = (Some(header.clone()), runs.clone());
@@ -119,6 +121,7 @@ impl World {
             }
             Action::Open => self.restore_and_begin_serving(),
         }
+
         self.is_serving &= !self.current_runs().is_empty();
         for node in self.nodes.iter_mut().filter(|node| self.is_serving && node.run.is_some() && !self.forgets_runs) {
             (node.disk.served, node.disk.stayed) = (node.run, Vec::new());
@@ -142,6 +145,7 @@ impl World {
         if self.serves_stale_value() && self.current_runs().len() == NODES {
             return Some(("a lie", self.past));
         }
+
         if self.is_serving && !self.serves_stale_value() {
             if self.value.is_none() && !self.may_lose {
                 return Some(("a needless loss", self.past));
@@ -149,6 +153,7 @@ impl World {
             self.truth += 1;
             (self.value, self.loaded) = (Some(self.truth), None);
         }
+
         self.actions().into_iter().filter(|_| steps > 0).find_map(|action| {
             let mut next = self.clone();
             next.act(action);

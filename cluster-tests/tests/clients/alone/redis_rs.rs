@@ -21,12 +21,14 @@ fn its_blocking_connection_works_in_both_protocols() {
         let mut connection = client(&node, protocol).get_connection().expect("a connection");
         connection.set(format!("{protocol}:k"), "v").expect("SET");
         assert_eq!(connection.get(format!("{protocol}:k")).expect("GET").as_deref(), Some("v"));
+
         connection.hset(format!("{protocol}:h"), "f", 1).expect("HSET");
         assert_eq!(connection.hgetall(format!("{protocol}:h")).expect("HGETALL")["f"], "1");
         connection.zadd(format!("{protocol}:z"), "m", 1.5).expect("ZADD");
         assert_eq!(connection.zscore(format!("{protocol}:z"), "m").expect("ZSCORE"), Some(1.5));
         assert!(connection.sadd(format!("{protocol}:s"), "m").expect("SADD") == 1);
         assert!(connection.smembers(format!("{protocol}:s")).expect("SMEMBERS").contains("m"));
+
         let scanned: Vec<String> =
             connection.scan_match(format!("{protocol}:*")).expect("SCAN").map(|key| key.expect("a page")).collect();
         assert_eq!(scanned.len(), 4);
@@ -40,12 +42,14 @@ fn its_pipelines_and_transactions_work() {
     let (first, second): (i64, i64) =
         redis::pipe().atomic().incr("n", 1).incr("n", 41).query(&mut connection).expect("MULTI");
     assert_eq!((first, second), (1, 42));
+
     let mut pipe = redis::pipe();
     for number in 0..10_000 {
         pipe.cmd("ECHO").arg(number);
     }
     let echoed: Vec<i64> = pipe.query(&mut connection).expect("a deep pipeline");
     assert!(echoed.into_iter().eq(0..10_000));
+
     let (added,): (i64,) = redis::transaction(&mut connection, &["n"], |connection, pipe| {
         let value: i64 = redis::cmd("GET").arg("n").query(connection)?;
         pipe.set("n", value + 1).ignore().cmd("GET").arg("n").query(connection)
@@ -75,6 +79,7 @@ fn its_multiplexed_connection_serves_many_tasks() {
     let node = NodeProcess::start_standalone(&[]);
     block_on(async {
         let connection = client(&node, "resp3").get_multiplexed_async_connection().await.expect("a connection");
+
         let tasks = (0..100).map(|task| {
             let mut connection = connection.clone();
             tokio::spawn(async move {
@@ -97,10 +102,12 @@ fn connection_manager_reconnects_after_its_connection_was_killed() {
         let config = ConnectionManagerConfig::new().set_min_delay(Duration::from_millis(1));
         let mut manager = client.get_connection_manager_with_config(config).await.expect("a connection");
         manager.set("k", "v").await.expect("SET");
+
         let id: i64 = redis::cmd("CLIENT").arg("ID").query_async(&mut manager).await.expect("CLIENT ID");
         let mut other = client.get_multiplexed_async_connection().await.expect("a connection");
         let kill = redis::cmd("CLIENT").arg("KILL").arg("ID").arg(id).query_async::<i64>(&mut other).await;
         assert_eq!(kill.expect("CLIENT KILL"), 1);
+
         // The first command may still use the closed connection.
         let mut value = manager.get("k").await;
         while value.is_err() {
@@ -119,6 +126,7 @@ fn its_asynchronous_subscriber_gets_pushed_messages() {
         let client = client(&node, "resp3");
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.expect("a connection");
         connection.subscribe("news").await.expect("SUBSCRIBE");
+
         // In RESP3 a subscriber may send further commands, including PUBLISH to its own channel.
         connection.publish("news", "hello").await.expect("PUBLISH");
         let message = next_of_kind(&mut pushed, PushKind::Message).await;
@@ -137,6 +145,7 @@ fn tracking_connection_gets_invalidations() {
         let mut tracking = client.get_multiplexed_async_connection_with_config(&config).await.expect("a connection");
         redis::cmd("CLIENT").arg("TRACKING").arg("ON").exec_async(&mut tracking).await.expect("CLIENT TRACKING");
         assert_eq!(tracking.get("k").await.expect("GET"), None);
+
         let mut changing = client.get_multiplexed_async_connection().await.expect("a connection");
         changing.set("k", "v").await.expect("SET");
         let message = next_of_kind(&mut pushed, PushKind::Invalidate).await;
@@ -161,6 +170,7 @@ fn its_cluster_client_works_with_a_single_node() {
             let url = format!("redis://{}/?protocol={protocol}", node.configured_addr("redirect-listen"));
             let client = redis::cluster::ClusterClient::new(vec![url]).expect("a well-formed address");
             let mut connection = client.get_async_connection().await.expect("a connection");
+
             for number in 0..300 {
                 connection.set(format!("{protocol}:{number}"), number).await.expect("SET");
             }
@@ -168,9 +178,11 @@ fn its_cluster_client_works_with_a_single_node() {
                 let value = connection.get(format!("{protocol}:{number}")).await.expect("GET");
                 assert_eq!(value, Some(number.to_string()));
             }
+
             // The keys are in several slots, so the client divides the command.
             let keys: Vec<String> = (0..20).map(|number| format!("{protocol}:{number}")).collect();
             assert_eq!(connection.del(keys).await.expect("DEL"), 20);
+
             let mut pipe = redis::pipe();
             pipe.incr("{t}n", 1).ignore().get("{t}n");
             let (value,): (String,) = pipe.query_async(&mut connection).await.expect("a pipeline");

@@ -57,6 +57,7 @@ fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
     let mut nodes = start_sentinel_cluster(|_| "--requirepass=hush|--user=shop on >word ~shop:* +get".to_owned());
     let old = master_port(&nodes[0]);
     assert!(nodes.iter().all(|node| master_port(node) == old));
+
     nodes.sort_by_key(|node| node.port() != old);
     let mut wire = connect_to_sentinel_port(&nodes[1]);
     assert!(["SENTINEL MASTERS", "INFO", "SUBSCRIBE c"].iter().all(|line| wire.query_text(line).starts_with("NOAUTH")));
@@ -65,6 +66,7 @@ fn sentinel_port_names_one_master_announces_the_next_and_gives_nothing_else() {
         assert!(wire.query_text(line).starts_with("ERR unknown command"), "{line}");
     }
     assert!(wire.query_text("SENTINEL SENTINELS mymaster").contains(&(old + SENTINEL_PORT_OFFSET).to_string()));
+
     wire.query_text("PSUBSCRIBE *");
     nodes[1].connect_raw().assert_reply("AUTH hush|PUBLISH +switch-master forged", "+OK|:0|");
     nodes[0].kill();
@@ -107,6 +109,7 @@ fn every_port_announces_the_advertised_name() {
             assert_eq!(reply.contains("127.0.0.1"), *line == "CLUSTER SHARDS", "{line}: {reply}");
         }
     };
+
     for node in &nodes {
         let at = |offset: u16| (node.addr().ip(), node.port() + offset).into();
         check(node.addr(), &["RONDACHE SLOTS", "ROLE", "INFO replication"]);
@@ -116,6 +119,7 @@ fn every_port_announces_the_advertised_name() {
             ["SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "SENTINEL MASTERS", "SENTINEL SENTINELS mymaster", "INFO"];
         check(at(SENTINEL_PORT_OFFSET), &lines);
     }
+
     let info = connect_to_sentinel_port(&nodes[0]).query_text("INFO");
     nodes.sort_by_key(|node| !info.contains(&format!("localhost:{},", node.port())));
     let mut wire = connect_to_sentinel_port(&nodes[1]);
@@ -142,6 +146,7 @@ fn node_that_is_cut_off_names_a_master_only_if_it_accepts_writes() {
     for (policy, verdict) in [("majority", "NOQUORUM"), ("available", "OK 1 usable")] {
         let mut nodes = start_sentinel_cluster(|_| format!("--partition-policy={policy}"));
         let mut wire = connect_to_sentinel_port(&nodes[0]);
+
         nodes[1..].iter().for_each(NodeProcess::freeze);
         nodes[0].wait_until("it is alone", |node| node.status()["live_members"] == 1);
         assert!(wire.query_text("SENTINEL CKQUORUM mymaster").starts_with(verdict), "{policy}");
@@ -150,6 +155,7 @@ fn node_that_is_cut_off_names_a_master_only_if_it_accepts_writes() {
         {
             assert_eq!(wire.query_text(line).contains("127.0.0.1"), policy == "available", "{policy}: {line}");
         }
+
         nodes[1..].iter().for_each(NodeProcess::thaw);
         nodes[0].wait_until("all are back", |_| wire.query_text("SENTINEL CKQUORUM mymaster").starts_with("OK 3"));
     }
@@ -161,6 +167,7 @@ fn libraries_with_password_and_tls_outlive_their_master() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     fs::write(&file, made.cert.pem() + &made.signing_key.serialize_pem()).expect("a file");
     let pem = file.path().to_str().expect("text");
+
     let programs = [
         (programs::python_with("redis").map(Command::new), "redis_py.py"),
         (node_js_with("ioredis"), "ioredis.js"),
@@ -169,12 +176,14 @@ fn libraries_with_password_and_tls_outlive_their_master() {
     if programs.iter().all(|(program, _)| program.is_none()) {
         return;
     }
+
     let mut nodes = start_sentinel_cluster(|port| {
         format!(
             "--requirepass=hush|--tls-port={}|--tls-cert-file={pem}|--tls-key-file={pem}|--tls-auth-clients=no",
             port + TLS_PORT_OFFSET
         )
     });
+
     let start = |(program, script): (Option<Command>, &'static str)| {
         let mut program = program?;
         program.args([&format!("{}/tests/clients/sentinel/{script}", env!("CARGO_MANIFEST_DIR")), pem]);
@@ -182,6 +191,7 @@ fn libraries_with_password_and_tls_outlive_their_master() {
         Some((program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts"), script))
     };
     let mut clients = Vec::from_iter(programs.into_iter().filter_map(start));
+
     let mut work = || {
         clients.iter_mut().for_each(|(child, _)| writeln!(child.stdin.as_mut().expect("a pipe")).expect("it runs"));
         Vec::from_iter(clients.iter_mut().map(|(child, script)| {
@@ -189,6 +199,7 @@ fn libraries_with_password_and_tls_outlive_their_master() {
             line.and_then(|port| port.ok()?.parse::<u16>().ok()).unwrap_or_else(|| panic!("{script} has failed"))
         }))
     };
+
     let before = work();
     nodes.iter_mut().find(|node| before.iter().all(|port| *port == node.port())).expect("one master").kill();
     let killed = Instant::now();

@@ -28,6 +28,7 @@ fn libraries_behave_as_in_valkey() {
     let Some(valkey) = Valkey::start() else { return };
     let node = NodeProcess::start_standalone(&[]);
     let [mut reference, mut subject] = [valkey.addr, node.addr()].map(|addr| Wire::connect_resp3(addr).0);
+
     // For each form of a call and each kind of difference, the shortest example.
     let mut differences: BTreeMap<&str, BTreeMap<[String; 2], String>> = BTreeMap::new();
     let mut seeds = seeds_until_deadline("lua").peekable();
@@ -40,12 +41,14 @@ fn libraries_behave_as_in_valkey() {
         reference.send_bytes(&requests.concat());
         subject.send_bytes(&requests.concat());
         count += batch.len();
+
         for (seed, (form, call)) in batch {
             let expected =
                 read_normalized_reply(&mut reference).unwrap_or_else(|| panic!("Valkey ended after TEST_SEED={seed}"));
             let found =
                 read_normalized_reply(&mut subject).unwrap_or_else(|| panic!("the node ended after TEST_SEED={seed}"));
             assert!(!expected.contains("Error compiling"), "{call} is not Lua: {expected}");
+
             if expected != found && !is_accepted_in_lua(&call, &expected, &found) {
                 let example = format!("  {call}  -- seed {seed}\n    Valkey:   {expected}\n    Rondache: {found}\n");
                 let kind = [outcome_category(&expected), outcome_category(&found)];
@@ -57,6 +60,7 @@ fn libraries_behave_as_in_valkey() {
         }
     }
     eprintln!("lua: {count} calls");
+
     let section = |(form, kinds): (&&str, &BTreeMap<_, String>)| {
         let examples: BTreeSet<_> = kinds.values().map(|example| (example.len(), example.as_str())).collect();
         let examples: String = examples.iter().take(EXAMPLES_MAX).map(|(_, example)| *example).collect();

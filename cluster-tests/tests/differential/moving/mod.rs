@@ -37,6 +37,7 @@ fn cluster_behaves_as_valkey_while_slots_move() {
     let mut pair = ValkeyAndCluster::new(valkey.addr, &cluster.addrs(&[0, 1, 2]));
     let mut cursors = Vec::from_iter((0..3 * HASH_TAGS).map(|number| CollectionScan::new(number, &mut pair)));
     let mut connections = connections::OldConnections::new(valkey.addr, &cluster.addrs(&[0, 1, 2]));
+
     let has_ended = AtomicBool::new(false);
     thread::scope(|scope| {
         let comparing = scope.spawn(|| {
@@ -49,6 +50,7 @@ fn cluster_behaves_as_valkey_while_slots_move() {
             eprintln!("{} rounds while slots moved", rounds.count());
             cursors.iter_mut().for_each(|cursor| cursor.scan_next_page(&mut pair, 10 * MEMBERS_PER_COLLECTION));
         });
+
         let moving = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for turn in seeds_until_deadline("moving").take_while(|_| !comparing.is_finished()) {
                 cluster.join_and_leave();
@@ -57,6 +59,7 @@ fn cluster_behaves_as_valkey_while_slots_move() {
                 assert_eq!(cluster.nodes[turn as usize % 3].connect_raw().query_text(&weight), "OK");
             }
         }));
+
         has_ended.store(true, Relaxed);
         assert!(moving.is_ok() && comparing.join().is_ok());
     });
@@ -101,9 +104,11 @@ impl ValkeyAndCluster {
             let calls = templates::random_pipeline(&mut self.rng, &self.digest, is_whole);
             self.assert_same_replies(&calls);
         }
+
         self.select(FLUSHED_DB);
         let keys = Vec::from_iter((0..500).map(|_| format!("k{} v", self.rng.u16(..))));
         self.assert_same_replies(&[ComparedCommand::parse(&format!("MSET {}", keys.join(" ")))]);
+
         // Scan only in some rounds: a scan needs one call for each range of slots with one owner, so it is slow.
         for line in
             templates::KEYSPACE_COMMAND_TEMPLATES.split(" , ").filter(|line| !line.starts_with('*') || seed % 32 == 8)
@@ -120,6 +125,7 @@ impl ValkeyAndCluster {
             wire.send_all(&lines);
             Vec::from_iter(lines.iter().map(|_| wire.reply().expect("a reply")))
         };
+
         let expected = run(&mut self.valkey, calls.iter().map(|call| &*call.for_valkey).collect());
         let found = run(self.any_node(), calls.iter().map(|call| &*call.line).collect());
         for (call, (expected, found)) in calls.iter().zip(expected.iter().zip(&found)) {
@@ -187,12 +193,14 @@ impl CollectionScan {
         let mut members =
             Vec::from_iter((0..2 * MEMBERS_PER_COLLECTION).map(|member| format!(" {member}").repeat(words)));
         pair.rng.shuffle(&mut members);
+
         pair.select(LONG_SCAN_DB);
         pair.assert_same_replies(&[ComparedCommand::parse(&format!("{add} c{number}{}", members.concat()))]);
         pair.assert_same_replies(&[ComparedCommand::parse(&format!(
             "{remove} c{number}{}",
             members[..MEMBERS_PER_COLLECTION].concat()
         ))]);
+
         let mut cursor = Self { line: format!("{scan} c{number} @"), cursor: "0".to_owned(), seen: BTreeSet::new() };
         cursor.scan_next_page(pair, MEMBERS_PER_COLLECTION / 2);
         cursor

@@ -115,6 +115,7 @@ fn fill_template(template: &str, rng: &mut Rng, digest: &str) -> String {
     let mut parts = template.split('$');
     let tag = rng.usize(..HASH_TAGS);
     let first = parts.next().unwrap_or_default().to_owned();
+
     parts.fold(first, |line, part| {
         let (kind, rest) = part.split_at(1);
         let value = match kind {

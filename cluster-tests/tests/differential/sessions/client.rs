@@ -70,6 +70,7 @@ impl Client {
             other => std::slice::from_ref(other),
         };
         let texts: Vec<String> = items.iter().map(text_of).collect();
+
         let received = &mut self.received;
         let mut invalidate = |key| _ = received.invalidated.insert(key, received.replies.len());
         match texts.iter().map(String::as_str).collect::<Vec<_>>()[..] {

@@ -158,6 +158,7 @@ impl SessionComparer {
             }
             count += 1;
         }
+
         eprintln!("{test}: {count} sessions");
     }
 
@@ -190,6 +191,7 @@ impl SessionComparer {
         if self.valkey.clients[sender].is_barrier_pending {
             return Ok(());
         }
+
         self.ids.extend(self.valkey.clients.iter().zip(&self.rondache.clients).map(|(one, other)| (one.id, other.id)));
         let redirect = self.valkey.client_list_field("redir").swap_remove(sender);
         let cache = self.valkey.clients.iter().position(|client| Some(client.id.to_string()) == redirect);
@@ -197,12 +199,14 @@ impl SessionComparer {
         self.opts_in[sender] |= step.commands.iter().any(|command| command.contains("OPTIN"));
         let is_cached = !self.opts_in[sender] || step.commands[0] == "CLIENT CACHING YES";
         let fills_cache = |step, key: &str, replies: &[Value]| is_cached && fills_client_cache(step, key, replies);
+
         self.valkey.send(step);
         // Wait for the first reply: Valkey sends it only when it has run all commands of the step, or one of them
         // blocks.
         self.valkey.clients[sender].receive();
         let blocked = self.valkey.blocked_states();
         self.rondache.send(step);
+
         // A killed connection may track keys for a moment longer, which causes extra invalidations if it uses REDIRECT.
         let may_invalidate_more = self.owner.is_some() || blocked.contains(&None);
         let mut replies = Vec::new();
@@ -212,16 +216,19 @@ impl SessionComparer {
                 self.wait_until_blocked(at, timeout)?;
                 continue;
             }
+
             let (expected, found) = self.compare_connection(step, at, blocked[at].is_none(), may_invalidate_more)?;
             if at == sender {
                 replies.clone_from(&expected.replies);
             }
+
             // The keys that the step read are cached again, so remove them from `dropped`. Do so after the comparison,
             // because the step may have written a key before reading it.
             if at == cache {
                 self.dropped[at].retain(|key| !fills_cache(step, key, &replies));
             }
             self.dropped[at].retain(|key| !expected.invalidated.contains_key(key));
+
             let stays_dropped = |(key, replies_before): &(String, usize)| match step.last_read_of(key) {
                 Some(read) if at == cache => {
                     at != sender || *replies_before > read || !fills_cache(step, key, &found.replies)
@@ -233,6 +240,7 @@ impl SessionComparer {
             let invalidated = found.invalidated.clone().into_iter().chain(all);
             self.dropped[at].extend(invalidated.filter(stays_dropped).map(|(key, _)| key));
         }
+
         for at in (0..CONNECTIONS).filter(|at| blocked[*at].is_none()) {
             self.valkey.clients[at] = Client::connect(self.valkey.addr, TEST_TIMEOUT);
             self.rondache.clients[at] = Client::connect(self.rondache.addr, timeout);
@@ -248,6 +256,7 @@ impl SessionComparer {
                 return Err(format!("#{at} has no reply to the command before the blocking one"));
             }
         }
+
         let count = self.valkey.blocked_states().iter().filter(|state| **state == Some(true)).count();
         let line = format!("blocked_clients:{count}\r");
         let is_blocked = || {
@@ -273,6 +282,7 @@ impl SessionComparer {
                 false => client.receive_until_barrier(),
             }
         }
+
         let mut expected = mem::take(&mut reference.received);
         let has_pushes = |found: &Received| {
             let is_dropped = |key: &String| {
@@ -290,11 +300,13 @@ impl SessionComparer {
             found.messages.len() >= expected.messages.len() && expected.invalidated.keys().all(is_dropped)
         };
         while !subject.is_barrier_pending && !has_pushes(&subject.received) && subject.receive() {}
+
         let mut found = mem::take(&mut subject.received);
         if self.owner.is_some() && at == step.connection {
             zero_publish_counts(&step.commands, &mut expected.replies);
             zero_publish_counts(&step.commands, &mut found.replies);
         }
+
         // Do not compare the pushes of a closed connection: the close may overtake them.
         let are_pushes_same = is_closed
             || has_pushes(&found)
@@ -325,6 +337,7 @@ fn are_replies_equivalent(expected: &[Value], found: &[Value], ids: &BTreeSet<(i
         // Of HELLO's reply, compare only the third field, the protocol version.
         return expected.get(4..6) == found.get(4..6);
     }
+
     let is_same = |pair| match pair {
         (&Value::Integer(one), &Value::Integer(other)) => one == other || ids.contains(&(one, other)),
         (one @ Value::Error(_), other @ Value::Error(_)) => {

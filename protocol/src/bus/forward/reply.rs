@@ -148,6 +148,7 @@ impl<'a> Reply<'a> {
         let table_len = count.checked_mul(STATUS_ROW_LEN).ok_or(ForwardError::CutShort)?;
         let table = reader.take(table_len)?;
         let reply = Self { id, table, replies: reader.0 };
+
         let mut len = 0_usize;
         for row in table.chunks_exact(STATUS_ROW_LEN) {
             Status::from_byte(row[0])?;
@@ -170,6 +171,7 @@ impl<'a> Reply<'a> {
         let id = reader.u64().ok()?;
         let count = reader.u32().ok()? as usize;
         let reply = Self { id, table: reader.take(count.checked_mul(STATUS_ROW_LEN)?).ok()?, replies: reader.0 };
+
         let mut encoder = ReplyEncoder::begin(&mut payload, id, count);
         for (status, len) in reply.statuses_and_lens() {
             if len > 0 {

@@ -116,6 +116,7 @@ impl ForwardEncoder {
     fn open_group(&mut self, buf: &mut Vec<u8>, request_options: RequestOptions, number: u64) {
         self.group_at = Some(buf.len());
         (self.request_options, self.count) = (request_options, 0);
+
         let has_reader = request_options.client == 0 && request_options.reader != 0;
         let client = if has_reader {
             request_options.reader << 2 | request_options.patience as u64
@@ -134,6 +135,7 @@ impl ForwardEncoder {
         ];
         let flags = flags.into_iter().filter(|(is_set, _)| *is_set).fold(0, |flags, (_, flag)| flags | flag);
         let has_user = if request_options.user == 0 { 0 } else { flag::USER };
+
         buf.extend_from_slice(&[request_options.db | has_user, flags, 0, 0]);
         buf.extend_from_slice(&request_options.age_ms.to_le_bytes());
         buf.extend_from_slice(&client.to_le_bytes());
@@ -221,6 +223,7 @@ fn read_group<'a>(reader: &mut Reader<'a>, origin: u64) -> Result<RequestGroup<'
     let len = reader.u32()? as usize;
     let mut body = Reader(reader.take(len)?);
     let user = if db & flag::USER != 0 { body.u64()? } else { 0 };
+
     let has_reader = flags & flag::READER != 0;
     let request_options = RequestOptions {
         db: db & !flag::USER,

@@ -7,12 +7,14 @@ fn requests_with_equal_options_and_consecutive_numbers_share_a_group() {
     let mut buf = Vec::new();
     let plain = RequestOptions::default();
     let other = RequestOptions { db: 3, is_resp3: true, client: 9, user: 5, ..plain };
+
     let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
     encoder.push_request(&mut buf, plain, 1, b"a");
     encoder.push_request(&mut buf, plain, 2, b"bc");
     encoder.push_request(&mut buf, plain, 4, b"d");
     encoder.push_request(&mut buf, other, 5, b"e");
     encoder.finish(&mut buf);
+
     let forward = ForwardFrame::decode(&buf).unwrap();
     assert_eq!((forward.id, forward.origin, forward.reply_count()), (7, 8, Ok(4)));
     let groups: Vec<_> = forward.groups().map(Result::unwrap).collect();
@@ -31,6 +33,7 @@ fn reader_needs_no_state_at_the_peer() {
         let mut encoder = ForwardEncoder::begin(&mut buf, 7, 8);
         encoder.push_request(&mut buf, request_options, 1, b"a");
         encoder.finish(&mut buf);
+
         assert_eq!(
             ForwardFrame::decode(&buf).unwrap().groups().next().unwrap().unwrap().request_options,
             request_options

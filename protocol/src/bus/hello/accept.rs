@@ -57,6 +57,7 @@ impl Accepter {
             kind::REFUSE => return Err(HelloError::Refused(Refusal::from_unencrypted(frame))),
             _ => return Err(HelloError::Refusing(Refusal::NotRondache)),
         }
+
         let mut said = [0; HELLO_LEN_MAX];
         let mut read = self.noise.read_message(frame.payload, &mut said);
         if let (Err(_), Some(key)) = (&read, self.second_key) {
@@ -67,6 +68,7 @@ impl Accepter {
             self.local.key = key;
         }
         let len = read.map_err(|_| HelloError::Refusing(Refusal::WrongSecret { mine: self.local.cluster }))?;
+
         let HelloBody { version, purpose, cluster, from, .. } =
             codec::decode(&said[..len]).map_err(|_| HelloError::Refusing(Refusal::NotRondache))?;
         let peer = Peer { identity: from, cluster, version, purpose };

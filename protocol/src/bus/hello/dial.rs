@@ -43,6 +43,7 @@ impl Dialer {
             kind::REFUSE => return Err(HelloError::Refused(Refusal::from_unencrypted(frame))),
             _ => return Err(HelloError::Refusing(Refusal::NotRondache)),
         }
+
         let not_rondache = HelloError::Refusing(Refusal::NotRondache);
         let Some((opening, ephemeral)) = frame.payload.split_first_chunk::<MAGIC_AND_VERSIONS_LEN>() else {
             return Err(not_rondache);
@@ -50,9 +51,11 @@ impl Dialer {
         let Some([min0, min1, max0, max1]) = opening.strip_prefix(&MAGIC) else { return Err(not_rondache) };
         let theirs = (u16::from_le_bytes([*min0, *min1]), u16::from_le_bytes([*max0, *max1]));
         let version = self.common_version(theirs).map_err(HelloError::Refusing)?;
+
         let mut noise = start_noise_handshake(&self.local.key, opening, false)?;
         let mut said = [0; HELLO_LEN_MAX];
         noise.read_message(ephemeral, &mut said).map_err(|_| not_rondache)?;
+
         let purpose = self.purpose;
         let cluster = self.local.cluster;
         let from = self.local.identity;
@@ -89,12 +92,14 @@ impl DialerAwaitingAnswer {
             kind::REFUSE => return Err(HelloError::Refused(Refusal::from_unencrypted(frame))),
             _ => return Err(HelloError::Refusing(Refusal::NotRondache)),
         }
+
         let Dialer { local, purpose, expected } = self.dialer;
         let mut said = [0; HELLO_LEN_MAX];
         let read = self.noise.read_message(frame.payload, &mut said);
         let len = read.map_err(|_| HelloError::Refusing(Refusal::WrongSecret { mine: local.cluster }))?;
         let answer: Result<AnswerBody, Refusal> = codec::decode(&said[..len]).unwrap_or(Err(Refusal::Unclear));
         let AnswerBody { cluster, from, .. } = answer.map_err(HelloError::Refused)?;
+
         let check = || {
             if from == local.identity {
                 return Err(Refusal::Itself);
@@ -105,6 +110,7 @@ impl DialerAwaitingAnswer {
             check_same_cluster(local.cluster, cluster, purpose)
         };
         check().map_err(HelloError::Refusing)?;
+
         let peer = Peer { identity: from, cluster, version: self.version, purpose };
         Ok((peer, cipher_if_secret(self.noise, &local.key)))
     }

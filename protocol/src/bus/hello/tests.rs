@@ -112,9 +112,11 @@ fn connection_is_encrypted_if_there_is_a_secret() {
         .expect("one key")
     };
     assert!(ends("").iter().all(|(_, records)| records.is_none()));
+
     let [(_, Some(mut dialling)), (_, Some(mut accepting))] = ends("s") else { panic!("in clear") };
     let mut sealed = vec![0; RECORD_LEN_MAX];
     let mut opened = vec![0; RECORD_LEN_MAX];
+
     // More messages than one encryption key may be used for, so both sides change the key.
     for number in 0..70_000_u32 {
         let payload = number.to_le_bytes();
@@ -123,6 +125,7 @@ fn connection_is_encrypted_if_there_is_a_secret() {
         let len = accepting.open(record, &mut opened).expect("it is the next");
         assert_eq!(opened[..len], payload);
     }
+
     let len = dialling.seal(&[0; PAYLOAD_LEN_MAX], &mut sealed).expect("as long as it may be");
     assert_eq!(len, RECORD_LEN_MAX);
     assert!(dialling.seal(&[0; PAYLOAD_LEN_MAX + 1], &mut sealed).is_err());

@@ -103,10 +103,12 @@ impl<'a> EffectWords<'a> {
             if end > self.bytes.len() {
                 return Err(ReplicateError::CutShort);
             }
+
             let narrow = |offset| u32::try_from(offset).map_err(|_| ReplicateError::CutShort);
             out.push(ArgRange { start: narrow(start)?, end: narrow(end)? });
             at = end;
         }
+
         if at == self.bytes.len() { Ok(()) } else { Err(ReplicateError::TooLong(kind::EFFECT)) }
     }
 }
@@ -297,6 +299,7 @@ fn read_record(bytes: &[u8]) -> Result<Record<'_>, ReplicateError> {
         }
         unknown => return Err(ReplicateError::UnknownKind(unknown)),
     };
+
     if reader.is_empty() { Ok(record) } else { Err(ReplicateError::TooLong(kind)) }
 }
 
@@ -341,11 +344,13 @@ fn read_slot_copy_start<'a>(reader: &mut Reader<'a>) -> Result<SlotCopyStart<'a>
     if usize::from(epochs) > HISTORY_EPOCHS_MAX {
         return Err(ReplicateError::Field(kind::FILL_BEGIN));
     }
+
     let history = EpochHistory((0..epochs).map(|_| read_position(reader)).collect::<Result<_, _>>()?);
     let dropped_at = reader.u64()?;
     if reader.is_empty() {
         return Ok(SlotCopyStart { slot, at, history, dropped_at, rejoin: None });
     }
+
     let from = read_position(reader)?;
     let row = reader.length_prefixed_bytes()?;
     let mut keys = Vec::new();
@@ -420,6 +425,7 @@ pub fn put_effect(buf: &mut Vec<u8>, head: &EffectHead<'_>, words: &[u8]) {
         fixed[12..20].copy_from_slice(&head.at.seq.to_le_bytes());
         fixed[20..28].copy_from_slice(&head.now_ms.to_le_bytes());
         buf.extend_from_slice(&fixed);
+
         if let Some(write) = &head.write {
             put_write_with_reply(buf, write);
         }
@@ -468,6 +474,7 @@ pub fn put_slot_copy_start(buf: &mut Vec<u8>, fill: &SlotCopyStart<'_>) {
         buf.push(fill.history.0.len() as u8);
         fill.history.0.iter().for_each(|start| put_position(buf, *start));
         buf.extend_from_slice(&fill.dropped_at.to_le_bytes());
+
         if let Some(PartialCopy { from, keys, row }) = &fill.rejoin {
             put_position(buf, *from);
             put_bytes(buf, row);
@@ -538,6 +545,7 @@ pub fn put_changes(buf: &mut Vec<u8>, slot: u16, epoch: u64, changes: &[Change])
     if outdating.peek().is_none() {
         return;
     }
+
     put_record(buf, kind::CHANGES, |buf| {
         buf.extend_from_slice(&slot.to_le_bytes());
         buf.extend_from_slice(&epoch.to_le_bytes());

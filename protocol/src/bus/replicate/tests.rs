@@ -56,6 +56,7 @@ fn start_of_a_copy_is_decoded_unchanged() {
 fn markers_are_decoded_unchanged() {
     let at = SlotPosition { epoch: 1, seq: 2 };
     let write = WriteWithReply { id: WriteId { origin: 1, number: 2 }, reply: Some(b"+OK\r\n") };
+
     let mut buf = Vec::new();
     put_slot_copy_end(&mut buf, 1, at);
     put_epoch_start(&mut buf, 1, 9, at);
@@ -67,6 +68,7 @@ fn markers_are_decoded_unchanged() {
     let change = |kind| Change { hash: 1, seq: 2, age_ms: 3, db: 4, kind };
     put_changes(&mut buf, 1, 9, &[change(Kind::Touch)]);
     put_changes(&mut buf, 1, 9, &[change(Kind::Absent), change(Kind::Lapse)]);
+
     assert_eq!(
         decode(&buf),
         [

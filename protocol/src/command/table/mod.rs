@@ -93,6 +93,7 @@ pub(super) const fn index_of(name: &str) -> u16 {
         before += FAMILIES[family].len();
         family += 1;
     }
+
     panic!("no command of that name")
 }
 

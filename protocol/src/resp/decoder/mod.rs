@@ -153,11 +153,13 @@ impl ReplyDecoder {
             let Some((item, len)) = self.take_line_or_bulk(rest)? else {
                 return Ok(Decoded { consumed, value: None });
             };
+
             consumed += len;
             self.reply_len = self.reply_len.saturating_add(len);
             if self.reply_len > self.limits.reply_len_max {
                 return Err(DecodeError::ReplyTooLong);
             }
+
             let value = match item {
                 ParsedLine::Value(value) => value,
                 ParsedLine::Bulk(kind, len) => {
@@ -172,6 +174,7 @@ impl ReplyDecoder {
                     }
                 }
             };
+
             if let Some(value) = self.push_value(value) {
                 (self.reply_len, self.elements) = (0, 0);
                 return Ok(Decoded { consumed, value: Some(value) });
@@ -188,12 +191,14 @@ impl ReplyDecoder {
             self.bulk = None;
             return Ok(Some((ParsedLine::Value(bulk_value(kind, text)?), len + 2)));
         }
+
         let Some((&kind, line)) = rest.split_first() else {
             return Ok(None);
         };
         if !b"+-:$*_#,(!=%~>|".contains(&kind) {
             return Err(DecodeError::UnknownType(kind));
         }
+
         let Some(line) = self.take_line(line)? else {
             return Ok(None);
         };
@@ -226,6 +231,7 @@ impl ReplyDecoder {
                 return Ok(None);
             }
         };
+
         match rest.get(end..).unwrap_or_default() {
             [b'\r', b'\n', ..] => {
                 self.scanned = 0;

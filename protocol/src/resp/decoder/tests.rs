@@ -10,6 +10,7 @@ fn decode_in_pieces(stream: &[u8], cuts: &[usize], limits: &ReplyLimits) -> (Vec
     let mut ends: Vec<usize> = cuts.iter().map(|cut| *cut % (stream.len() + 1)).collect();
     ends.push(stream.len());
     ends.sort_unstable();
+
     let mut values = Vec::new();
     let mut buf = Vec::new();
     let mut fed = 0;
@@ -123,6 +124,7 @@ fn replies_beyond_a_limit_are_refused() {
     for (stream, error) in cases {
         assert_eq!(decode_in_pieces(stream.as_bytes(), &[], &limits).1, Some(error), "{stream:?}");
     }
+
     let many = "*2\r\n:1\r\n:2\r\n".repeat(20);
     assert_eq!(decode_in_pieces(many.as_bytes(), &[], &limits).1, None, "limits count for each reply anew");
 }
@@ -206,6 +208,7 @@ proptest! {
         // Compared as text, because a reply may contain a NaN, which does not equal itself.
         let whole = format!("{:?}", (&values, error));
         prop_assert_eq!(format!("{:?}", decode_in_pieces(stream.as_bytes(), &cuts, &limits)), whole);
+
         let mut written = Vec::new();
         for value in &values {
             value.write_to(&mut ReplyWriter::new(&mut written, RespVersion::V3));

@@ -272,6 +272,7 @@ impl RequestParser {
             }
             self.save_partial_request(place, from, args, before);
         }
+
         self.parse_general_path(buf, from, args)
     }
 
@@ -283,6 +284,7 @@ impl RequestParser {
         let mut pos = place.pos;
         let mut left = place.args_left;
         let mut unread = rest.get(pos..).unwrap_or_default();
+
         while left > 0 {
             let Some((len, header_len)) = parse_short_header(b'$', unread) else { break };
             let Some((b"\r\n", behind)) = unread.get(header_len + len..).and_then(<[u8]>::split_first_chunk) else {
@@ -291,6 +293,7 @@ impl RequestParser {
             if len > bulk_len_max {
                 break;
             }
+
             let start = pos + header_len;
             let end = start + len;
             unread = behind;
@@ -298,6 +301,7 @@ impl RequestParser {
             pos = end + 2;
             left -= 1;
         }
+
         (place.pos, place.args_left) = (pos, left);
     }
 
@@ -321,6 +325,7 @@ impl RequestParser {
         if buf.len() > u32::MAX as usize {
             return Err(ProtocolError::InvalidBulkLength);
         }
+
         self.bytes_wanted = 0;
         if self.place.pos == 0 {
             match rest.first() {
@@ -328,10 +333,12 @@ impl RequestParser {
                 Some(b'*') => {}
                 Some(_) => return self.take_inline(rest, from),
             }
+
             let Some((count, behind)) = self.take_header(rest, 0, ProtocolError::TooBigMultibulkCount)? else {
                 return Ok(ParseStep::Incomplete);
             };
             let count = number::parse_i64(count).ok_or(ProtocolError::InvalidMultibulkLength)?;
+
             // Redis ignores negative counts, too.
             let argc = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
             if argc == 0 {
@@ -343,6 +350,7 @@ impl RequestParser {
             }
             self.place = Cursor { pos: behind, args_left: argc, ..Cursor::default() };
         }
+
         self.take_bulks(rest, from, args)
     }
 
@@ -356,6 +364,7 @@ impl RequestParser {
                     None => return Ok(ParseStep::Incomplete),
                 },
             };
+
             let start = self.place.pos;
             let end = start.saturating_add(bulk_len);
             // Reject an argument whose end would not fit into the 32-bit offsets of `ArgRange`.
@@ -369,13 +378,16 @@ impl RequestParser {
             if rest.get(end..end + 2) != Some(b"\r\n") {
                 return Err(ProtocolError::InvalidLineEnd);
             }
+
             self.partial.push(ArgRange { start: start as u32, end: end as u32 });
             self.place = Cursor { pos: end + 2, args_left: self.place.args_left - 1, ..Cursor::default() };
         }
+
         let argc = self.partial.len();
         let shift = from as u32;
         args.extend(self.partial.drain(..).map(|arg| ArgRange { start: arg.start + shift, end: arg.end + shift }));
         self.partial.shrink_to(PARTIAL_CAPACITY_KEPT);
+
         let end = from + self.place.pos;
         self.place = Cursor::default();
         Ok(ParseStep::Request { argc, end })
@@ -389,6 +401,7 @@ impl RequestParser {
             Some(b'$') => {}
             Some(other) => return Err(ProtocolError::ExpectedDollar(*other)),
         }
+
         let Some((length, behind)) = self.take_header(rest, pos, ProtocolError::TooBigBulkCount)? else {
             return Ok(None);
         };
@@ -397,6 +410,7 @@ impl RequestParser {
         if length > self.limits.bulk_len_max {
             return Err(self.limits.bulk_too_long_error());
         }
+
         self.place.pos = behind;
         self.place.bulk_len = Some(length);
         Ok(Some(length))
@@ -431,6 +445,7 @@ impl RequestParser {
         let searched_from = pos.max(self.place.scanned);
         let limit = pos.saturating_add(self.limits.inline_len_max).saturating_add(1);
         let window = rest.get(searched_from..rest.len().min(limit)).unwrap_or_default();
+
         match window.iter().position(|byte| *byte == wanted) {
             Some(offset) => {
                 self.place.scanned = searched_from + offset;
@@ -472,6 +487,7 @@ fn parse_short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
     if *b == b'\r' {
         return (*c == b'\n').then_some((usize::from(high), 4));
     }
+
     let low = b.wrapping_sub(b'0');
     if low > 9 || high == 0 {
         return None;
@@ -480,6 +496,7 @@ fn parse_short_header(kind: u8, rest: &[u8]) -> Option<(usize, usize)> {
     if *c == b'\r' {
         return (*d == b'\n').then_some((number, 5));
     }
+
     let append = |number: usize, digit: u8| number * 10 + usize::from(digit - b'0');
     match *rest.get(3..)? {
         [b'0'..=b'9', b'\r', b'\n', ..] => Some((append(number, *c), 6)),

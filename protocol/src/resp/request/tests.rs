@@ -13,9 +13,11 @@ fn parse_in_pieces(stream: &[u8], cuts: &[usize], limits: &RequestLimits) -> (Ve
     let mut requests = Vec::new();
     let mut args = Vec::new();
     let mut fed = 0;
+
     let ends = cuts.iter().map(|cut| *cut % (stream.len() + 1)).chain([stream.len()]);
     let mut ends: Vec<usize> = ends.collect();
     ends.sort_unstable();
+
     for end in ends {
         buf.extend_from_slice(&stream[fed..end]);
         fed = end;
@@ -41,6 +43,7 @@ fn parse_in_pieces(stream: &[u8], cuts: &[usize], limits: &RequestLimits) -> (Ve
                 Err(error) => return (requests, Some(error)),
             }
         }
+
         if end % 2 == 0 {
             buf.drain(JUNK.len()..from);
             from = JUNK.len();
@@ -108,6 +111,7 @@ fn errors_have_the_wording_of_redis() {
         (&line("*1\r\n$"), "too big bulk count string"),
         (&line(""), "too big inline request"),
     ];
+
     for (stream, text) in cases {
         assert_eq!(parse_error_text(stream.as_bytes(), &limits), text);
     }
@@ -162,10 +166,12 @@ fn any_request() -> impl Strategy<Value = (Vec<u8>, Option<Request>)> {
         }
         (bytes, Some(args).filter(|args| !args.is_empty()))
     });
+
     let line = prop::collection::vec("[a-z]{1,6}", 1..4).prop_map(|words| {
         let bytes = format!("{}\r\n", words.join(" ")).into_bytes();
         (bytes, Some(words.into_iter().map(String::into_bytes).collect()))
     });
+
     prop_oneof![6 => array, 1 => line]
 }
 
@@ -234,6 +240,7 @@ fn end_of_a_discarded_request_is_found_however_it_is_cut() {
         let mut parser = RequestParser::default();
         let mut buf = Vec::new();
         let mut ends = Vec::new();
+
         for (nth, piece) in request.as_bytes().chunks(len).enumerate() {
             buf.extend_from_slice(piece);
             match parser.next(&buf, 0, &mut Vec::new()).unwrap() {
@@ -242,6 +249,7 @@ fn end_of_a_discarded_request_is_found_however_it_is_cut() {
             }
             assert!(buf.len() < len + 8);
         }
+
         assert_eq!(ends, [(request.len().div_ceil(len), buf.len())]);
     }
 }

@@ -39,9 +39,11 @@ impl FailedLogins {
                 return DELAY_MAX_MS;
             }
         }
+
         let (count, at_ms) = self.by_address.entry(address).or_default();
         *count = if is_recent(*at_ms) { count.saturating_add(1) } else { 1 };
         *at_ms = now_ms;
+
         match count.checked_sub(UNDELAYED_FAILURES + 1) {
             None => 0,
             Some(doublings) => (DELAY_MIN_MS << doublings.min(16)).min(DELAY_MAX_MS),

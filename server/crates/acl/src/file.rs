@@ -32,6 +32,7 @@ fn parse_users(text: &str, path: &str, all_channels: bool, before: &Users) -> Re
             Err(error) => errors += &error,
         }
     }
+
     match errors.is_empty() {
         true => Ok(users),
         false => {
@@ -58,6 +59,7 @@ fn add_user_from_line<'a>(
     };
     validate_user_name(name.as_bytes())
         .map_err(|_| format!("'{path}:{number}: username '{name}' contains invalid characters. "))?;
+
     let user = rules::parse_user(name, rules, all_channels).map_err(|error| match error {
         // Quote the rule only for an unknown command. Any other rule might contain a password.
         RulesError::Rule { rule, error: error @ RuleError::UnknownCommand } => {
@@ -93,10 +95,12 @@ mod tests {
         let mut users = Users::default();
         users.apply_rules(b"a", &[b"on", b">secret", b"(~x +get)"], false).unwrap();
         users.set_default_password("hush").unwrap();
+
         for _ in 0..2 {
             save(path, &users).unwrap();
             assert_eq!(load(path, false, &Users::default()).unwrap().differing_names(&users).count(), 0);
         }
+
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(!fs::read_to_string(path).unwrap().contains("hush"));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing else is left there");
@@ -106,6 +110,7 @@ mod tests {
     fn all_wrong_lines_are_named_without_passwords() {
         let text = "user a on >secret\n\nuser a off\nnobody b\nuser c +nonsense\nuser d #hush\nuser e (+get\nuser\n";
         let error = parse_users(text, "f", false, &Users::default()).unwrap_err();
+
         for part in [
             "Duplicate user 'a' found on line 3. ",
             "f:4 should start with user keyword",

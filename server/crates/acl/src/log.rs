@@ -144,6 +144,7 @@ impl AclLog {
     /// Adds an event, and removes the oldest entries beyond `len_max`.
     pub fn push(&self, event: Event, client: impl FnOnce() -> String, now_ms: u64, len_max: usize) {
         self.counts[event.reason as usize].fetch_add(1, Relaxed);
+
         let mut inner = self.inner.lock();
         if len_max > 0 {
             let is_same =
@@ -159,6 +160,7 @@ impl AclLog {
             };
             inner.entries.push_front(entry);
         }
+
         inner.entries.truncate(len_max);
     }
 

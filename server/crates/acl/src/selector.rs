@@ -183,6 +183,7 @@ impl Selector {
             let is_allowed = only.access.contains(KeyAccess::NOT_KEY) || self.allows_key(args.get(index), only.access);
             return if is_allowed { Ok(()) } else { Err(Denial::Key(index)) };
         }
+
         let mut denied = None;
         // Ignore malformed arguments: the handler then returns an error before it uses any key.
         let _ = for_each_key(
@@ -284,6 +285,7 @@ fn check_databases(allowed: &[u32], call: &Call<'_>) -> Result<(), Denial> {
     {
         return Err(Denial::Database(0));
     }
+
     let mut denied = None;
     call.spec.databases.for_each_index(
         call.args.len(),
@@ -408,6 +410,7 @@ impl ResolvedCommand {
     pub(crate) fn find(name: &str) -> Option<Self> {
         let (command, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub)));
         let index = command::lookup(command.as_bytes())?;
+
         match subcommand {
             None => Some(Self {
                 slot: index,

@@ -147,10 +147,12 @@ impl PasswordHash {
             b'a'..=b'f' => Some(digit - b'a' + 10),
             _ => None,
         };
+
         let mut hash = [0; 32];
         if text.len() != 2 * hash.len() {
             return None;
         }
+
         for (byte, digits) in hash.iter_mut().zip(text.chunks_exact(2)) {
             *byte = nibble(digits[0])? << 4 | nibble(digits[1])?;
         }
@@ -301,6 +303,7 @@ mod tests {
                 ("flushall", "flushall"),
             ],
         );
+
         let user = self::user("+@all allkeys db=1");
         assert_allowed_and_denied(&user, &["ping", "select 1"], &[("get k", "0"), ("move k 1", "0"), ("dbsize", "0")]);
     }

@@ -120,6 +120,7 @@ impl Users {
         if is_one_more || len > RULES_LEN_MAX || rules_len > ALL_RULES_LEN_MAX {
             return Err(UsersError::TooMany);
         }
+
         let user = Arc::new(user);
         if &*user.name == DEFAULT_USER {
             self.default = user.clone();

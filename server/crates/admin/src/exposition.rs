@@ -59,6 +59,7 @@ impl MetricsWriter {
                 let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".to_owned() };
                 self.sample(&format!("{name}_bucket"), &[(label, of), ("le", &bound)], count)?;
             }
+
             self.sample(&format!("{name}_sum"), &[(label, of)], sum)?;
             self.sample(&format!("{name}_count"), &[(label, of)], count)?;
         }

@@ -54,12 +54,14 @@ pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Ar
     let listener = TcpListener::from_std(listener)?;
     let places = HandshakeLimiter::with_limit(CONNECTIONS_MAX);
     let router = router(node.clone(), history);
+
     loop {
         let accepted = tokio::select! {
             biased;
             () = node.shutdown.cancelled() => return Ok(()),
             accepted = listener.accept() => accepted,
         };
+
         match accepted {
             Ok((stream, peer)) => {
                 let is_welcome =
@@ -73,6 +75,7 @@ pub async fn serve(listener: std::net::TcpListener, node: Arc<Node>, history: Ar
                         _ = gives_way => {}
                     }
                 });
+
                 // Yield, so that a connection that was evicted to make room can close its socket.
                 tokio::task::yield_now().await;
             }
@@ -102,6 +105,7 @@ async fn serve_http(mut stream: impl AsyncRead + AsyncWrite + Unpin, peer: Socke
         let _ = stream.write_all(PROTECTED_MODE_RESPONSE).await;
         return;
     };
+
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)

@@ -40,6 +40,7 @@ fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     out.family("node_info", "The node's version, name and zone.", "gauge", [(labels, 1)])?;
     out.gauge("ready", "Whether the node should get requests.", u8::from(node.is_ready()))?;
     out.gauge("problems", "Problems that `rondache doctor` shows for this node.", node.cluster.problems.list().len())?;
+
     let losses = node.cluster.problems.losses();
     out.counters(
         "losses",
@@ -52,6 +53,7 @@ fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
         "Unix time of the latest loss. 0: there was none.",
         losses.last_ms / 1000,
     )?;
+
     let uptime_ms = clock::unix_ms().saturating_sub(node.started_ms);
     out.gauge("uptime_seconds", "Time since the node started.", uptime_ms as f64 / 1000.0)?;
     out.counter(
@@ -65,6 +67,7 @@ fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
         "cause",
         WaitCause::ALL.map(|cause| (cause.name(), node.wait_time(cause).as_secs_f64())),
     )?;
+
     node.tls.expiry_s().map_or(Ok(()), |expiry_s| {
         out.gauge("tls_certificate_expiry_timestamp_seconds", "When the first certificate of the chain ends.", expiry_s)
     })
@@ -76,6 +79,7 @@ fn write_command_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     let sum = |slot: usize, of: fn(&rondache_node::report::stats::CommandCounters) -> u64| -> u64 {
         workers.iter().filter_map(|worker| worker.commands.get(slot)).map(of).sum()
     };
+
     type CounterGetter = fn(&rondache_node::report::stats::CommandCounters) -> u64;
     let families: [(&str, &str, CounterGetter); 3] = [
         ("commands", "Commands that ran.", |counters| counters.calls.get()),
@@ -86,11 +90,13 @@ fn write_command_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
         let counts = names.iter().map(|(slot, command)| (command.as_str(), sum(*slot, of)));
         out.counters(name, help, "command", counts.filter(|(_, count)| *count > 0))?;
     }
+
     let mut errors: hashbrown::HashMap<String, u64> = hashbrown::HashMap::new();
     for (code, count) in workers.iter().flat_map(|worker| worker.errors()) {
         *errors.entry(code).or_insert(0) += count;
     }
     out.counters("errors", "Error replies.", "code", errors.iter().map(|(code, count)| (code.as_str(), *count)))?;
+
     let times = names.iter().filter_map(|(slot, command)| {
         let times = node.stats.latency_of_command(*slot)?;
         let sum_s = sum(*slot, |counters| counters.ns.get()) as f64 / NS_PER_S;
@@ -123,6 +129,7 @@ fn write_memory_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
         "Published messages that another node did not get.",
         node.hub.broadcasts.lost_message_count(),
     )?;
+
     let savings = node.store.savings();
     let compaction = &node.memory.compaction;
     out.gauge("compressed_values", "Values that are compressed, those of replicas included.", savings.values)?;
@@ -141,6 +148,7 @@ fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
         ("shield_leases_without_value", "Loads that brought no value.", |report| report.fruitless),
         ("shield_values_in_doubt", "Values that may have been outdated.", |report| report.in_doubt),
     ];
+
     type GaugeGetter = fn(&Report) -> f64;
     let gauges: [(&str, &str, GaugeGetter); 5] = [
         ("shield_clients_waiting", "Clients that wait for a value.", |report| report.waiting as f64),
@@ -151,10 +159,12 @@ fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
             report.load_p99_ms as f64 / 1e3
         }),
     ];
+
     let settings = node.settings.load();
     let now_ms = clock::unix_ms();
     let report = |rule: &Rule| (show_prefix(&rule.prefix), rule.report(now_ms));
     let reports: Vec<(String, Report)> = settings.shield.iter().map(report).collect();
+
     for (name, help, of) in counters {
         out.counters(name, help, "prefix", reports.iter().map(|(prefix, report)| (prefix.as_str(), of(report))))?;
     }
@@ -195,6 +205,7 @@ fn write_keyspace_metrics(out: &mut MetricsWriter, node: &Node) -> Result<u64, f
     out.counter("keys_evicted", "Keys evicted for memory.", sum(|worker| worker.evicted.get()))?;
     out.counter("ttls_jittered", "TTLs that jitter shortened.", sum(|worker| worker.ttls_jittered.get()))?;
     out.counter("changes", "Changes of keys.", sum(|worker| worker.changes.get()))?;
+
     let keys = node.count_keys();
     out.gauge("keys", "Keys that the node owns, in all databases.", keys.owned)?;
     out.gauge("keys_copied", "Keys that the node holds as a replica.", keys.copied)?;
@@ -217,6 +228,7 @@ mod tests {
         stats.add_time(get, 3000, 1, true);
         stats.count_failure(get, &CommandError::Syntax);
         stats.hits.add(2);
+
         let text = render(&node).unwrap();
         for line in [
             "rondache_commands_total{command=\"get\"} 1",

@@ -119,6 +119,7 @@ impl Timeline {
         let mut surplus = 0.0;
         let mut from_ms = 0;
         let mut last_ms = 0;
+
         for Sample { key, weight, .. } in self.samples.iter().filter(|sample| sample.load_ms.is_some()) {
             surplus -= rate_per_s / weight * (key.due_ms - last_ms) as f64 / 1000.0;
             if surplus <= 0.0 {
@@ -129,6 +130,7 @@ impl Timeline {
                 (best, best_surplus) = (Some(from_ms..=last_ms), surplus);
             }
         }
+
         best
     }
 
@@ -136,10 +138,12 @@ impl Timeline {
         let usual_per_s = steady_loads_per_s(&self.samples).max(self.writes_per_s);
         let rate_min = loads_per_s_min.max(USUAL_RATE_FACTOR * usual_per_s);
         let span_ms = self.densest_span_ms(rate_min)?;
+
         let (mut inside, outside): (Vec<_>, Vec<_>) =
             self.samples.iter().partition(|it| span_ms.contains(&it.key.due_ms));
         let loads_per_s = peak_loads_per_s(&inside);
         inside.sort_by_key(|sample| sample.key.ttl_ms);
+
         (loads_per_s >= rate_min).then(|| Avalanche {
             keys: inside.iter().map(|sample| sample.weight).sum::<f64>() as u64,
             from_ms: *span_ms.start(),
@@ -184,12 +188,14 @@ impl Timeline {
     fn chart(&self, avalanches: &[Avalanche], now_ms: u64) -> Vec<Step> {
         let last_ms = avalanches.iter().map(|avalanche| avalanche.until_ms).max();
         let Some(last_ms) = last_ms.or(self.samples.last().map(|sample| sample.key.due_ms)) else { return Vec::new() };
+
         // Leave room for the loads that follow the last expiration.
         let step_s = (last_ms.saturating_sub(now_ms) * 5 / 4).div_ceil(CHART_STEPS * 1000).max(1);
         let first = now_ms / 1000 / step_s;
         let mut steps = Vec::from_iter(
             (first..=first + CHART_STEPS).map(|at| Step { at_ms: at * step_s * 1000, ..Step::default() }),
         );
+
         let mut change = |at_ms: u64, change: &dyn Fn(&mut Step)| {
             steps.get_mut((at_ms / 1000 / step_s).saturating_sub(first) as usize).map(change);
         };
@@ -197,6 +203,7 @@ impl Timeline {
             change(key.due_ms, &|step| step.keys_per_s += weight / step_s as f64);
             load_ms.iter().for_each(|ms| change(*ms, &|step| step.loads_per_s += weight / step_s as f64));
         }
+
         for Avalanche { keys, from_ms, until_ms, .. } in avalanches {
             let keys_per_s = (keys * 1000 / (until_ms - from_ms).max(1000)) as f64;
             change(*from_ms, &|step| step.keys_per_s = step.keys_per_s.max(keys_per_s));
@@ -204,6 +211,7 @@ impl Timeline {
                 step.loads_per_s = step.loads_per_s.max(loads_per_s_at(avalanches, *until_ms) as f64)
             });
         }
+
         steps
     }
 }
@@ -258,6 +266,7 @@ fn find_avalanches<'a>(
     let parts = Vec::from_iter(parts);
     let mut families = BTreeMap::<&str, Vec<&Expirations>>::new();
     parts.iter().for_each(|part| families.entry(&part.prefix).or_default().push(part));
+
     let mut avalanches = Vec::new();
     let mut calm = Vec::new();
     for (prefix, parts) in families {
@@ -266,6 +275,7 @@ fn find_avalanches<'a>(
             None => calm.extend(parts.into_iter().filter(|part| !part.has_load_limit)),
         }
     }
+
     // Families that are harmless alone may expire together.
     avalanches.extend(avalanche_of(&calm, loads_per_s_min));
     avalanches.sort_by_key(|avalanche| std::cmp::Reverse(avalanche.loads_per_s));

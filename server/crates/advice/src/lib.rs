@@ -344,6 +344,7 @@ impl Advice {
             loads_per_s: members.iter().map(|it| it.misses as f64 * 1000.0 / it.window_ms.max(1000) as f64).sum(),
             ..Self::default()
         };
+
         if reads < PREDICTION_READS_MIN {
             let seen = format_count(reads);
             let wanted = format_count(PREDICTION_READS_MIN);
@@ -358,6 +359,7 @@ impl Advice {
         } else {
             advice.scenarios = advice.predict_scenarios(shape, members);
         }
+
         advice
     }
 
@@ -370,6 +372,7 @@ impl Advice {
         let calibration = ((misses + 1.0) / (now + 1.0)).clamp(1.0 / CALIBRATION_FACTOR_MAX, CALIBRATION_FACTOR_MAX);
         let reads_per_s: f64 =
             members.iter().map(|it| (it.hits as f64 + it.misses as f64) * 1000.0 / it.window_ms.max(1000) as f64).sum();
+
         let capacity = |size: ScenarioSize| size.memory_factor() * shape.relative_capacity(size);
         let exists = |size: &ScenarioSize| match size {
             ScenarioSize::Now => true,
@@ -381,10 +384,12 @@ impl Advice {
             _ => self.is_limited && shape.node_count_at(*size) > 0,
         };
         let sizes = ScenarioSize::ALL.into_iter().filter(exists);
+
         // Predict no gain from growing if nothing was evicted and under 80 % of the memory is used. The simulation can
         // show a false gain then: after a failover it evicts keys that the real cache keeps.
         let has_spare_room = self.evicted_keys == 0 && self.used_bytes / 4 < self.memory_bytes / 5;
         let change = |size: ScenarioSize| calibration * (simulated(size) - now);
+
         let scenario = |size: ScenarioSize| {
             // Sampling noise must not make a larger cache look worse than a smaller one. So a larger cache gets the
             // best result of all sizes from the current one to `size`, and a smaller cache gets the worst.
@@ -398,6 +403,7 @@ impl Advice {
                 std::cmp::Ordering::Greater if !has_spare_room => nearer.fold(0.0, f64::min),
                 _ => 0.0,
             };
+
             let miss_ratio = ((misses + change) / reads).clamp(0.0, 1.0);
             Scenario {
                 name: size,
@@ -407,6 +413,7 @@ impl Advice {
                 loads_per_s: miss_ratio * reads_per_s,
             }
         };
+
         let mut scenarios: Vec<Scenario> = sizes.clone().map(scenario).collect();
         scenarios.sort_by(|a, b| capacity(a.name).total_cmp(&capacity(b.name)));
         scenarios
@@ -421,12 +428,14 @@ impl Advice {
         let mut merged = BTreeMap::<&str, sample::Family>::new();
         families.for_each(|family| merged.entry(&family.prefix).or_default().add(family));
         self.causes = MissCauses::from_families(merged.values());
+
         // Scale the sampled hits and misses up to the real totals.
         let hits = self.hit_ratio.unwrap_or(0.0) * self.reads as f64;
         let scale =
             |real: f64, of: fn(&sample::Family) -> u64| real / merged.values().map(of).sum::<u64>().max(1) as f64;
         let per_hit = scale(hits, |it| it.hits);
         let per_miss = scale(self.reads as f64 - hits, |it| it.misses);
+
         let family = |(prefix, family): (&&str, &sample::Family)| KeyFamilyStats {
             name: format!("{prefix}*"),
             keys: family.keys,
@@ -442,6 +451,7 @@ impl Advice {
         self.families = merged.iter().map(family).filter(|it| it.name == "*" || (reader.may_see)(&it.name)).collect();
         self.hidden_families = merged.len() - self.families.len();
         self.families.sort_by_key(|family| std::cmp::Reverse((family.bytes, family.hits + family.misses)));
+
         let bytes = merged.values().map(|family| family.bytes).sum();
         self.advice = sentences::all_recommendations(self, bytes, reader);
         self.families.truncate(FAMILIES_MAX);

@@ -97,6 +97,7 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'
             advice.memory_bytes as f64 * size.memory_factor() / advice.nodes.max(1) as f64 / f64::from(1 << 20);
         Some(AdvisedCommand::set_maxmemory(mebibytes.ceil() as u64))
     };
+
     let mut all = Vec::new();
     let join = Some(AdvisedCommand::Join(reader.join_flags.clone()));
     let hint = reader.join_hint;
@@ -111,6 +112,7 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'
         let text = format!("Two more nodes {}. The command starts the first{why}.{hint}", effect(other));
         all.push(recommendation(Severity::Warn, text, join));
     }
+
     if let Some(other) = gaining(ScenarioSize::Double) {
         let place = if advice.nodes > 1 { " on each node" } else { "" };
         all.push(recommendation(
@@ -124,6 +126,7 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'
     } else if all.is_empty() {
         all.push(recommendation(Severity::Ok, why_more_memory_will_not_help(advice, now), None));
     }
+
     if advice.window_s < WARM_UP_S && advice.causes.never_stored > WARM_UP_MISS_SHARE_MIN {
         let share = advice.causes.never_stored * 100.0;
         let text = format!(
@@ -131,6 +134,7 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'
         );
         all.push(recommendation(Severity::Ok, text, None));
     }
+
     // A few large keys may fill the cache without being in the sample, so the prediction can be wrong. Advise shrinking
     // only if all data would still fit, or if the cache already evicts and may evict any key.
     let is_safe = advice.used_bytes < advice.memory_bytes / 5 * 2 || advice.evicts_all && advice.evicted_keys > 0;
@@ -153,6 +157,7 @@ fn cluster_size_advice(advice: &Advice, now: &Scenario, reader: &ReportContext<'
         );
         all.push(recommendation(Severity::Ok, text, Some(AdvisedCommand::Leave)));
     }
+
     all
 }
 
@@ -163,6 +168,7 @@ fn why_more_memory_will_not_help(advice: &Advice, now: &Scenario) -> String {
         _ if advice.evicted_keys == 0 => "More memory will not help so far, because no key was evicted",
         _ => "More memory will not help",
     };
+
     let misses = (1.0 - now.hit_ratio) * advice.reads as f64;
     let reasons = advice.families.iter().flat_map(|family| {
         let causes = family.causes;
@@ -173,6 +179,7 @@ fn why_more_memory_will_not_help(advice: &Advice, now: &Scenario) -> String {
         ]
         .map(|(cause, share)| (share * family.misses as f64 / misses.max(1.0), cause, family))
     });
+
     match reasons.max_by(|a, b| a.0.total_cmp(&b.0)).filter(|(share, ..)| *share >= NOTABLE_FAMILY_SHARE_MIN) {
         Some((share, cause, family)) => {
             format!("{start}: {:.0} % of the misses are {cause} {}.", share * 100.0, family_display_name(family))
@@ -242,6 +249,7 @@ fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Reco
     let start = format!("{} takes {}", family_display_name(family), format_bytes(family.bytes));
     let unread = share(family.keys_never_read);
     let lasting = share(family.keys_without_ttl);
+
     if advice.window_s >= WARM_UP_S && unread > 0.8 && family.hits < family.keys {
         let text = format!(
             "{start}, and {:.0} % of these keys were never read. A short TTL would free memory.",
@@ -249,6 +257,7 @@ fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Reco
         );
         return Some(recommendation(Severity::Ok, text, None));
     }
+
     (!advice.is_limited && lasting > 0.5).then(|| {
         let text = format!(
             "{start}, and {:.0} % of these keys have no TTL. Without a limit they stay for ever.",

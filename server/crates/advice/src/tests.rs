@@ -118,8 +118,10 @@ fn families_are_named_only_to_those_who_may_see_them() {
         family("safe:", 0, 9),
         family("$(x):", 0, 1),
     ];
+
     let advice = advice_for(THREE_NODES, full_node_observation(9000, [9000; SIMULATED_SIZES]), &families);
     let lines = advice_lines(&advice);
+
     assert_eq!(lines[0], "More memory will not help: 80 % of the misses are expiries of `page:*`. []");
     assert!(
         lines[1].starts_with("`user:*` had 14 stampedes") && lines[1].ends_with("[rondache call SHIELD SET user:]"),

@@ -28,6 +28,7 @@ pub fn run(target: &Target, is_json: bool) -> Result<(), ClientError> {
     if status.as_ref().is_some_and(|status| status.is_searching_for_cluster()) {
         return Err(ClientError::NoCluster);
     }
+
     let advice: Advice = client.query_json("ADVISE")?;
     let printed = match is_json {
         true => print(&(serde_json::to_string(&advice).unwrap_or_default() + "\n")),
@@ -77,6 +78,7 @@ fn render_advice(advice: &Advice, target: &Target) -> Result<String, fmt::Error>
     if !advice.silent_members.is_empty() {
         writeln!(out, "Left out, because they have not answered: {}\n", advice.silent_members.join(", "))?;
     }
+
     avalanche_advice(advice).for_each(|it| out += &(render_recommendation(it, target) + "\n"));
     match &advice.lacking {
         Some(lacking) => writeln!(out, "{lacking}\n")?,
@@ -94,11 +96,13 @@ fn render_advice(advice: &Advice, target: &Target) -> Result<String, fmt::Error>
             out += &format_table(["", "SIZE", "HITS", "", "LOADS/S"], rows);
         }
     }
+
     let causes = advice.causes.labeled_shares().into_iter().filter(|(_, share)| *share >= 0.005);
     let causes = Vec::from_iter(causes.map(|(name, share)| format!("{:.0} % {name}", share * 100.0)));
     if advice.lacking.is_none() && !causes.is_empty() {
         writeln!(out, "Why keys miss: {}\n", causes.join(", "))?;
     }
+
     if !advice.families.is_empty() {
         let heads = ["FAMILY (ESTIMATES)", "KEYS", "BYTES", "HITS", "MISSES", "NO TTL", "NEVER READ", "STAMPEDES"];
         out += &format_table(heads, advice.families.iter().take(FAMILIES_MAX).map(family_row));
@@ -106,6 +110,7 @@ fn render_advice(advice: &Advice, target: &Target) -> Result<String, fmt::Error>
     if advice.hidden_families > 0 {
         writeln!(out, "Families that this user may not read: {}\n", advice.hidden_families)?;
     }
+
     advice.advice.iter().for_each(|it| out += &(render_recommendation(it, target) + "\n"));
     out.pop();
     Ok(out)

@@ -164,6 +164,7 @@ impl Client {
         if let Some(tls) = &target.tls {
             stream = Box::new(StreamOwned::new(begin_tls(&target.node, tls).map_err(unreachable)?, stream));
         }
+
         let mut client = Self {
             node: target.node.clone(),
             stream,
@@ -172,6 +173,7 @@ impl Client {
             value_len: 0,
             patience: REPLY_TIMEOUT,
         };
+
         let password = match (&target.password, &target.fallback_password) {
             (None, Some(fallback)) if target.user.is_some() || client.needs_login()? => Some(fallback),
             (password, _) => password.as_ref(),
@@ -182,6 +184,7 @@ impl Client {
                 None => client.query(&["AUTH", password])?,
             };
         }
+
         Ok(client)
     }
 
@@ -386,6 +389,7 @@ fn dial(node: &str) -> io::Result<Box<dyn Stream>> {
         stream.set_write_timeout(Some(SOCKET_TIMEOUT))?;
         return Ok(Box::new(stream));
     }
+
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for addr in node.to_socket_addrs()? {
         match TcpStream::connect_timeout(&addr, REPLY_TIMEOUT) {

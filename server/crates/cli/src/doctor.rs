@@ -98,10 +98,12 @@ fn check_member(
     let is_dead = member.state == MemberState::Dead;
     let ports = ports.chain([("HTTP", member.addrs.admin)]).filter(|_| !is_dead);
     let mut problems: Vec<Problem> = ports.filter_map(check_port).collect();
+
     if first.me() == Some(member) {
         problems.extend(first.problems.iter().cloned());
         return problems;
     }
+
     match target.at_member(member).and_then(|target| Ok((Client::connect(&target)?.status()?, target))) {
         Ok((status, target)) if status.me().is_none_or(|me| me.id != member.id) => {
             let what = format!("another node answers at {}, which it advertises", target.node);
@@ -124,6 +126,7 @@ fn check_member(
         )),
         Err(error) => problems.push(problem(format!("it cannot be asked: {error}"), "run this check on its machine")),
     }
+
     problems
 }
 

@@ -147,6 +147,7 @@ pub fn parse(
     let first = &*args.get(1).map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
     let is_tool =
         clap_command().get_subcommands().any(|it| it.get_name() == first && !["serve", "check"].contains(&first));
+
     if let Some(redis) = redis::CommandLine::parse_if_redis_style(&args, env::config_file_path(&environment).as_deref())
         .filter(|_| !is_tool)
     {
@@ -158,24 +159,29 @@ pub fn parse(
             Some("-h" | "--help") => return Ok(Invocation::Print(clap_command().render_help().to_string().into())),
             _ => {}
         }
+
         let invocation = if first == serve_cli::CHECK_SUBCOMMAND { Invocation::Check } else { Invocation::Serve };
         return Ok(invocation(Box::new(Settings::from_sources(args, environment)?)));
     }
+
     if let Some((_, tip)) = EXPECTED_COMMANDS.iter().find(|(names, _)| names.contains(&first)) {
         let message = format!("there is no command '{first}'\n\n  tip: {tip}");
         return Err(clap_command().error(ErrorKind::InvalidSubcommand, message).into());
     }
+
     // Otherwise `rondache -h HOST status` would print the help, and pass as a health check.
     let names_tool = |at: usize| args.get(at).is_some_and(|arg| clap_command().find_subcommand(arg).is_some());
     if first == "-h" && args.len() > 2 || ["-p", "-a", "--node"].contains(&first) && names_tool(3) {
         let message = "the command comes first, as in 'rondache status -h HOST -p PORT'";
         return Err(clap_command().error(ErrorKind::UnknownArgument, message).into());
     }
+
     // A tool's `-h` names a host, as that of redis-cli does. With nothing behind it, it asks for help.
     let may_ask = is_tool && (first != "call" || args.len() == 3);
     if let Some(last) = args.last_mut().filter(|last| may_ask && *last == "-h") {
         *last = "--help".into();
     }
+
     let matches = clap_command().try_get_matches_from(&args).map_err(with_tip_for_flag)?;
     let target = |matches| parse_target(matches, &environment);
     Ok(match matches.subcommand() {
@@ -272,6 +278,7 @@ fn parse_target(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> R
         identity: path("cert").zip(path("key")),
         name: text("sni"),
     });
+
     let from_file = |path: String| match SecretFile::read(&path) {
         Ok(file) => Ok(file.lines().next().unwrap_or_default().to_owned()),
         Err(error) => Err(ConfigError::File { path: path.into(), source: std::io::Error::other(error) }),
@@ -281,11 +288,13 @@ fn parse_target(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> R
         true => Some(output::ask_password().map_err(|source| ConfigError::File { path: "/dev/stdin".into(), source })),
         false => text("password").filter(|word| !word.is_empty()).map(Ok),
     };
+
     let mut login_flags = Vec::from_iter(tls.is_some().then(|| "--tls".to_owned()));
     for name in ["cacert", "cert", "key", "sni", "user", "password-file"].into_iter().filter(|name| is_given(name)) {
         login_flags.extend([format!("--{name}"), text(name).unwrap_or_default()]);
     }
     login_flags.extend((is_given("password") || is_given("askpass")).then(|| "--askpass".to_owned()));
+
     let host = text("host").map(|host| if host.parse::<Ipv6Addr>().is_ok() { format!("[{host}]") } else { host });
     let port = matches.get_one::<u16>("port").unwrap_or(&6379);
     let fallback = environment.iter().find(|(name, value)| name == "REDISCLI_AUTH" && !value.is_empty());
@@ -355,12 +364,14 @@ fn clap_command() -> Command {
                 .value_parser(value_parser!(u16).range(1..=i64::from(DEMO_PORT_MAX)))
                 .help(format!("The first node's port; the others follow it [default: {}]", DEMO_PORT)),
         );
+
     let timeout = Arg::new("timeout")
         .long("timeout")
         .value_name("DURATION")
         .default_value("10m")
         .value_parser(|text: &str| sizes::parse_duration_ms(text).ok_or("expected a duration such as 30s or 2h"))
         .help("Stop waiting after this time, with exit code 1");
+
     let watch = Arg::new("watch").long("watch").action(ArgAction::SetTrue).help("Show it again every second");
     let status = Command::new("status")
         .about("Show a cluster: members, shares, hit ratio, what moves")
@@ -374,46 +385,55 @@ fn clap_command() -> Command {
                 .help("First wait until every slot has its owner and its replicas"),
         )
         .arg(timeout.clone().requires("wait"));
+
     let doctor =
         Command::new("doctor").about("Check a cluster, and print each problem with its remedy").args(target_args());
     let advise = Command::new("advise")
         .about("Show coming avalanches, and what one more node would bring")
         .args(target_args())
         .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print one line of JSON"));
+
     let leave = Command::new("leave")
         .about("Let a node give its keys to the others, and then end")
         .args(target_args())
         .arg(&timeout);
+
     let member = Arg::new("member").value_name("MEMBER").required(true).num_args(1..).help("Its name, address or id");
     let forget = Command::new("forget")
         .about("Stop waiting for dead members that will not come back")
         .args(target_args())
         .arg(Arg::new("force").long("force").action(clap::ArgAction::SetTrue).help("Also if the node has no quorum"))
         .arg(member);
+
     let weight = Arg::new("weight")
         .value_name("WEIGHT")
         .help("1 is an ordinary share, 0 none, auto by maxmemory; without it, shows the weight");
     let weight =
         Command::new("weight").about("Change a node's share against the other nodes'").args(target_args()).arg(weight);
+
     let secret = Command::new("secret").about("Print a new secret for --cluster-secret");
     let shell = Arg::new("shell").value_name("SHELL").required(true).value_parser(value_parser!(Shell));
     let completions = Command::new("completions").about("Print the completions for a shell").arg(shell).hide(true);
     let manual = Command::new("manual").about("Print the man page").hide(true);
+
     let all = Arg::new("cluster").long("cluster").action(ArgAction::SetTrue).required(true);
     let stop = Command::new("stop")
         .about("Stop all nodes; those with --dir save their keys")
         .arg(all.help("The whole cluster; 'rondache leave' ends one node"))
         .args(target_args())
         .arg(timeout);
+
     let admit = Command::new("admit")
         .about("Let a second node join, although some commands will fail then")
         .args(target_args());
+
     let call = Command::new("call")
         .about("Send a Redis command to one node, or to each")
         .after_help(r"After 'rondache --escaped call', each \xNN in an argument stands for a byte.")
         .arg(Arg::new("all").long("all").action(ArgAction::SetTrue).help("To each live member, in turn"))
         .args(target_args())
         .arg(Arg::new("words").value_name("COMMAND").required(true).num_args(1..).trailing_var_arg(true));
+
     let [import, export] = transfer::grammar::commands().map(|command| command.args(target_args()));
     let tools = [
         demo,
@@ -432,6 +452,7 @@ fn clap_command() -> Command {
         completions,
         manual,
     ];
+
     let help = Arg::new("help").long("help").action(ArgAction::Help).help("Print this help");
     serve_cli::command()
         .subcommands(tools.map(|tool| tool.arg(&help)))
@@ -530,8 +551,10 @@ mod tests {
     fn habits_of_other_tools_work_or_get_a_tip() {
         let Ok(Invocation::Doctor(target)) = parsed(&["doctor", "-h", "::1", "-p", "7", "-a", "pw"]) else { panic!() };
         assert_eq!(target.advise(&AdvisedCommand::Leave).trim(), r#"rondache leave --node "[::1]:7" --askpass"#);
+
         let escaped = parsed(&["call", "-p", "7", "--", "GET", "-h"]);
         assert!(matches!(escaped, Ok(Invocation::Order(AdminCommand::Call { words, .. })) if words == ["GET", "-h"]));
+
         for (args, text) in [
             (&["doctor", "-h"][..], "--askpass"),
             (&["backup"], "rondache export"),

@@ -119,12 +119,14 @@ fn call_all(target: &Target, words: &[String]) -> Result<(), ClientError> {
 fn leave(target: &Target, timeout: Duration) -> Result<(), ClientError> {
     let mut client = Client::connect(target)?;
     client.query(&["RONDACHE", "LEAVE"])?;
+
     let began = Instant::now();
     let mut told = None;
     loop {
         if began.elapsed() >= timeout {
             return Err(ClientError::TimedOut(format!("{} is still leaving", target.node)));
         }
+
         let left = match client.status() {
             Ok(status) => status.me().map_or(0, |me| me.slots_owned + me.slots_copied),
             Err(error) if error.is_io_timeout() => continue,
@@ -132,12 +134,14 @@ fn leave(target: &Target, timeout: Duration) -> Result<(), ClientError> {
             Err(error) if error.is_unreachable() => break,
             Err(error) => return Err(error),
         };
+
         if told != Some(left) {
             print_line(&format!("{} hands its slots over: {left} left", target.node));
             told = Some(left);
         }
         thread::sleep(STATUS_POLL_INTERVAL);
     }
+
     print_line(&format!("{} has left", target.node));
     Ok(())
 }
@@ -151,11 +155,13 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
         |member: &MemberStatus| TcpStream::connect_timeout(&member.addrs.admin, STATUS_POLL_INTERVAL).is_ok();
     let count = running.len() as u64;
     let are_visible = running.iter().all(is_running);
+
     // Ignore a broken connection: the only node of a cluster may exit before it replies.
     client
         .query(&["RONDACHE", "STOP"])
         .map(drop)
         .or_else(|error| if error.is_unreachable() { Ok(()) } else { Err(error) })?;
+
     let began = Instant::now();
     let mut told = None::<Instant>;
     while !running.is_empty() {
@@ -163,13 +169,16 @@ fn stop(target: &Target, timeout: Duration) -> Result<(), ClientError> {
         if began.elapsed() >= timeout {
             return Err(ClientError::TimedOut(format!("still stopping: {names}")));
         }
+
         if told.is_none_or(|at| at.elapsed() >= 10 * STATUS_POLL_INTERVAL) {
             told = Some(Instant::now());
             print_line(&format!("stopping: {names}"));
         }
+
         thread::sleep(STATUS_POLL_INTERVAL);
         running.retain(is_running);
     }
+
     print_line(&match are_visible {
         true => format!(
             "{} stopped; the log of each says whether it has saved its keys",

@@ -39,6 +39,7 @@ fn wrap(line: &str, columns: usize) -> String {
     if words.contains("  ") || line.starts_with(COMMAND_INDENT) {
         return line.to_owned();
     }
+
     let mut wrapped = line[..line.len() - words.len()].to_owned();
     let indent = wrapped.chars().count();
     let mut column = indent;
@@ -54,6 +55,7 @@ fn wrap(line: &str, columns: usize) -> String {
         wrapped += word;
         column += len;
     }
+
     wrapped
 }
 

@@ -19,11 +19,13 @@ pub fn status(status: &ClusterStatus, target: &Target) -> String {
     if status.is_searching_for_cluster() {
         return format!("{}\n", ClientError::NoCluster);
     }
+
     let mut text = headline(status);
     text.push_str(&member_tables(status));
     let dead = status.members.iter().filter(|member| member.state == MemberState::Dead);
     let waiting: u32 = dead.clone().map(|member| member.slots_owned).sum();
     text.extend(rebalancing_progress(&status.rebalancing).filter(|_| status.rebalancing.slots_left > waiting));
+
     let reads = || status.members.iter().filter_map(|member| member.reads);
     let (hits, misses) =
         reads().fold((0.0, 0.0), |(hits, misses), of| (hits + of.hits as f64, misses + of.misses as f64));
@@ -32,6 +34,7 @@ pub fn status(status: &ClusterStatus, target: &Target) -> String {
         0.0 => writeln!(text, "hit ratio: no reads yet"),
         all => writeln!(text, "hit ratio: {:.1} % of {all} reads since the nodes started", hits / all * 100.0),
     };
+
     let version = status.cluster_version;
     let highest = status.known_members().map(|(_, member)| member.cluster_version_max);
     let _ = match highest.min().filter(|common| *common > version) {
@@ -47,21 +50,25 @@ pub fn status(status: &ClusterStatus, target: &Target) -> String {
         },
         None => writeln!(text, "cluster version: {version}"),
     };
+
     let unserved = u32::from(SLOTS) - status.slots_served();
     if unserved > 0 {
         let _ = writeln!(text, "{unserved} of {SLOTS} slots have no live owner");
     }
+
     let takeovers = status.takeovers;
     if takeovers.firm + takeovers.provisional + takeovers.cold > 0 {
         let all = takeovers.firm + takeovers.provisional;
         let _ = writeln!(text, "failovers: this node has taken over {all} slots, {} of them empty", takeovers.cold);
     }
+
     if let saved @ 1.. = status.members.iter().filter_map(|member| member.saved_bytes).sum() {
         let used: u64 = status.members.iter().filter_map(|member| member.memory_bytes).sum();
         let factor = (used + saved) as f64 / used.max(1) as f64;
         let _ =
             writeln!(text, "compression: saves {}, so the memory holds {factor:.1} times as much", human_size(saved));
     }
+
     match status.headroom_bytes {
         Some(bytes) if bytes < 0 => {
             let _ = writeln!(text, "memory: short by {} if the largest node dies", human_size(bytes.unsigned_abs()));
@@ -71,6 +78,7 @@ pub fn status(status: &ClusterStatus, target: &Target) -> String {
         }
         None => {}
     }
+
     if waiting > 0 {
         let _ = writeln!(text, "{waiting} slots wait for dead members");
     }
@@ -81,6 +89,7 @@ pub fn status(status: &ClusterStatus, target: &Target) -> String {
             text += &target.advise(&AdvisedCommand::Forget { members, is_forced: !status.has_majority });
         }
     }
+
     text
 }
 
@@ -109,6 +118,7 @@ fn member_tables(status: &ClusterStatus) -> String {
 /// two columns. Names are never shortened, because `rondache forget` needs them.
 fn wrap_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
     const REPEATED_COLUMNS: usize = 2;
+
     let rows = Vec::from_iter(rows);
     let part = |columns: Range<usize>| {
         let is_shown = |column| column < REPEATED_COLUMNS || columns.contains(&column);
@@ -116,6 +126,7 @@ fn wrap_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [
             |row: &[String; LEN]| array::from_fn(|at| if is_shown(at) { row[at].clone() } else { String::new() });
         format_table(heads, rows.iter().map(cells))
     };
+
     let mut text = String::new();
     let mut first = REPEATED_COLUMNS;
     for column in (REPEATED_COLUMNS + 1..LEN).filter(|column| rows.iter().any(|row| !row[*column].is_empty())) {
@@ -130,11 +141,13 @@ fn wrap_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [
 /// Formats a table with aligned columns, followed by an empty line.
 pub(crate) fn format_table<const LEN: usize>(heads: [&str; LEN], rows: impl Iterator<Item = [String; LEN]>) -> String {
     let rows = Vec::from_iter([heads.map(str::to_owned)].into_iter().chain(rows));
+
     // Columns that are empty in every row are left out.
     let is_shown = |column: usize| column == 0 || rows[1..].iter().any(|row| !row[column].is_empty());
     let shown: Vec<usize> = (0..rows[0].len()).filter(|column| is_shown(*column)).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = shown.iter().map(|column| width(*column)).collect();
+
     let mut text = String::new();
     for row in &rows {
         let cells: Vec<String> =
@@ -246,10 +259,12 @@ mod tests {
         }
         pods.members[2].state = MemberState::Dead;
         (pods.rebalancing.slots_left, pods.cluster_version, pods.upgrade_delay_ms) = (10_000, 1, Some(3_600_000));
+
         for name_len in 1..=56 {
             for (pod, letter) in pods.members.iter_mut().zip(["a", "b", "c"]) {
                 pod.name = letter.repeat(name_len);
             }
+
             let text = status(&pods);
             // A command must stay on one line, so that it can be pasted.
             assert!(text.lines().all(|line| line.chars().count() <= 80 || line.starts_with("    rondache ")), "{text}");
@@ -271,6 +286,7 @@ mod tests {
             bytes_left: 3 << 20,
             bytes_per_s: 1 << 20,
         };
+
         let text = status(&moving);
         assert!(text.contains("5462 → 4096"), "{text}");
         assert!(

@@ -39,6 +39,7 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
     if let Some(timeout) = options.wait {
         wait_until_healthy(&options.target, timeout)?;
     }
+
     let (mut client, target) = Client::connect_or_find_demo(&options.target)?;
     loop {
         let status = client.status()?;
@@ -47,6 +48,7 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
             false if status.is_searching_for_cluster() && !options.watches => return Err(ClientError::NoCluster),
             false => render::status(&status, &target),
         };
+
         let mut out = io::stdout().lock();
         let begin = if options.watches && !options.is_json && out.is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         match write!(out, "{begin}{text}").and_then(|()| out.flush()) {
@@ -56,6 +58,7 @@ pub fn run(options: &StatusOptions) -> Result<(), ClientError> {
             _ if status.is_searching_for_cluster() => return Err(ClientError::NoCluster),
             _ => return status.has_majority.then_some(()).ok_or(ClientError::NoQuorum),
         }
+
         drop(out);
         thread::sleep(REFRESH_INTERVAL);
     }
@@ -66,10 +69,12 @@ fn wait_until_healthy(target: &Target, timeout: Duration) -> Result<(), ClientEr
     let began = Instant::now();
     let mut told = String::new();
     let time_left = || timeout.saturating_sub(began.elapsed());
+
     while let Some(trouble) = unhealthy_reason(target, time_left().max(REPLY_TIMEOUT_MIN))? {
         if began.elapsed() >= timeout {
             return Err(ClientError::TimedOut(format!("{trouble}; 'rondache doctor' may know why")));
         }
+
         if trouble != told {
             let _ = writeln!(io::stderr(), "waiting: {trouble}");
             told = trouble;

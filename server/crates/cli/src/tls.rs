@@ -24,14 +24,17 @@ pub(crate) fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnect
     let certificates = |path: &Path| -> io::Result<Vec<CertificateDer<'static>>> {
         CertificateDer::pem_file_iter(path).and_then(Iterator::collect).map_err(|error| unreadable(path, error))
     };
+
     let mut roots = RootCertStore::empty();
     let authorities = certificates(&tls.authorities)?;
     let file = tls.authorities.display().to_string();
     roots.add_parsable_certificates(authorities.iter().cloned());
+
     let provider = Arc::new(ring::default_provider());
     let usual = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone()).build();
     let usual = usual.map_err(|_| io::Error::other(format!("{file} holds no certificate")))?;
     let verifier = Arc::new(ServerVerifier { usual, authorities, file: file.clone() });
+
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(verifier);
     let config = match &tls.identity {
@@ -48,6 +51,7 @@ pub(crate) fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnect
             })?
         }
     };
+
     let host = node.rsplit_once(':').map_or(node, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(tls.name.as_deref().unwrap_or(host).to_owned()).map_err(io::Error::other)?;
     ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)
@@ -80,6 +84,7 @@ impl ServerCertVerifier for ServerVerifier {
             {
                 return Ok(ServerCertVerified::assertion());
             }
+
             let cause = refusal_cause(&error.to_string()).ok_or(error)?;
             let advice = signing_advice("server.crt", "server.key", Some(&self.file), &[&name.to_str()]);
             let text =

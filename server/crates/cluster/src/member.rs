@@ -253,6 +253,7 @@ impl View {
     pub fn standings(&self) -> impl Iterator<Item = (&Member, Standing)> {
         let taken: HashSet<ReplacementKey<'_>> =
             self.live().flat_map(|member| member.info.replacement_keys()).collect();
+
         // Collect the addresses, names and dirs of members that are leaving or have left, too. Suppose B replaces the
         // dead member A, and later leaves. A must still count as replaced, not as missing.
         let mut left: HashMap<ReplacementKey<'_>, u64> = HashMap::new();
@@ -262,6 +263,7 @@ impl View {
                 *latest = info.identity.generation.max(*latest);
             }
         }
+
         self.members.values().map(move |member| {
             let is_later = |generation: &u64| *generation > member.info.identity.generation;
             let is_replaced = || {

@@ -200,6 +200,7 @@ impl<'a> RestoreSources<'a> {
             let mut runs = view.members.values().filter_map(|member| NodeRun::of(&member.info));
             runs.any(|other| other.dir_id == run.dir_id && other > *run)
         };
+
         let mut missing = self.expected_members();
         for (member, standing) in view.standings() {
             missing.retain(|run| match standing {

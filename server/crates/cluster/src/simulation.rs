@@ -75,6 +75,7 @@ pub fn run_all_seeds(scenario: u64, usual: u64, run: impl Fn(u64) -> u64 + panic
         }
         Err(_) => true,
     };
+
     let seeds = seeds(scenario, usual);
     let failed: Vec<u64> = seeds.iter().copied().filter(fails).collect();
     assert!(failed.is_empty(), "seeds that failed: {failed:?}");
@@ -145,6 +146,7 @@ impl Network {
         if self.cut.contains(&(from, to)) || is_lost {
             return None;
         }
+
         let at_ms = now_ms + self.delay_ms(random, (from, to));
         let last_ms = self.last_ms.entry((kind, from, to)).or_default();
         *last_ms = at_ms.max(*last_ms);
@@ -162,6 +164,7 @@ impl Network {
         if self.cut.contains(&(from, to)) || is_lost {
             return Vec::new();
         }
+
         let mut arrivals = vec![now_ms + self.delay_ms(random, (from, to))];
         if random.u8(..100) < self.disorder {
             let late_ms = arrivals[0] + random.u64(1..LATE_DATAGRAM_DELAY_MS_MAX);

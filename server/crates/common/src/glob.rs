@@ -13,6 +13,7 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     // The positions in the pattern and in the text just after the last `*`. After a mismatch, that `*` consumes one
     // more byte, and matching resumes from there.
     let mut retry: Option<(usize, usize)> = None;
+
     loop {
         if pattern.get(at) == Some(&b'*') {
             while pattern.get(at) == Some(&b'*') {
@@ -24,6 +25,7 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
             retry = Some((at, position));
             continue;
         }
+
         let step = match text.get(position) {
             None if at == pattern.len() => return true,
             // The text has ended before the pattern. Do not backtrack: a longer `*` match would leave even less text.
@@ -94,6 +96,7 @@ fn match_char_class(set: &[u8], byte: u8, nocase: bool) -> (bool, usize) {
             }
         }
     }
+
     (found != negated, at)
 }
 

@@ -111,6 +111,7 @@ fn flag(heading: &'static str, parameter: &'static Parameter, defaults: &Setting
     // Omit these two defaults: they depend on the machine that generates the help text.
     let default = if ["threads", "dir"].contains(&parameter.name) { String::new() } else { parameter.get(defaults) };
     let default = if default.is_empty() { default } else { format!("; default: {default}") };
+
     let action = if matches!(parameter.form, ValueFormat::Lines(_)) { ArgAction::Append } else { ArgAction::Set };
     let arg = Arg::new(parameter.name)
         .long(parameter.name)
@@ -119,10 +120,12 @@ fn flag(heading: &'static str, parameter: &'static Parameter, defaults: &Setting
         .allow_negative_numbers(true)
         .hide(parameter.has_no_effect())
         .long_help(without_markdown(&format!("{}\n\nValue: {}{default}", parameter.doc, parameter.form.describe())));
+
     let arg = match SHORT_HELP_SETTINGS.iter().find(|(name, ..)| *name == parameter.name) {
         Some((_, value, line)) => arg.value_name(value).help(line),
         None => arg.value_name("VALUE").help_heading(heading).hide_short_help(true),
     };
+
     // A switch without a value means `yes`.
     let arg =
         if parameter.form == ValueFormat::Switch { arg.num_args(0..=1).default_missing_value("yes") } else { arg };

@@ -315,10 +315,12 @@ mod tests {
             (settings.check_peer_allowed(here), settings.check_peer_allowed(faraway)),
             (Ok(()), Err(Refusal::NoSecret))
         );
+
         settings.set_password("p").unwrap();
         for peer in [here, faraway] {
             assert_eq!(settings.check_peer_allowed(peer), Err(Refusal::PasswordWithoutSecret));
         }
+
         settings.cluster.secret = "s".to_owned();
         assert_eq!((settings.check_peer_allowed(here), settings.check_peer_allowed(faraway)), (Ok(()), Ok(())));
     }

@@ -34,10 +34,12 @@ pub(crate) fn read(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
             environment.file = Some(value.into());
             continue;
         }
+
         let value = value.to_string_lossy().into_owned();
         if is_kubernetes_service_variable(name, &value) {
             continue;
         }
+
         let name = name.to_ascii_lowercase().replace('_', "-");
         environment.given.push(RawSetting { name, value, origin: SettingSource::Environment });
     }

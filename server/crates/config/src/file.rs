@@ -24,6 +24,7 @@ pub(crate) fn parse(text: &str, path: &Path) -> Result<Vec<RawSetting>, ConfigEr
     };
     let table =
         DeTable::parse(text).map_err(|error| syntax(error.span().unwrap_or_default(), error.message()))?.into_inner();
+
     let mut given = Vec::new();
     for (key, value) in &table {
         let name = key.get_ref().to_string();
@@ -33,6 +34,7 @@ pub(crate) fn parse(text: &str, path: &Path) -> Result<Vec<RawSetting>, ConfigEr
             let problem = format!("{name}: must be a string, a number, true or false, or a list of these");
             return Err(syntax(key.span(), &problem));
         };
+
         let origin = SettingSource::File { path: path.to_owned(), line: line_number_at(text, key.span().start) };
         given.push(RawSetting { name, value, origin });
     }

@@ -36,6 +36,7 @@ impl FromStr for Endpoint {
             Ok(port @ 1..) => Ok(port),
             _ => Err(format!("'{text}' has no valid port: expected HOST:PORT with a port from 1 to 65535")),
         };
+
         let (place, bus_port) = text.rsplit_once('@').map_or((text, None), |(place, port)| (place, Some(port)));
         let is_bare = place.parse::<Ipv6Addr>().is_ok() || place.ends_with(']');
         let (host, port) =
@@ -44,6 +45,7 @@ impl FromStr for Endpoint {
         if host.is_empty() || host.contains(':') && host.parse::<Ipv6Addr>().is_err() {
             return Err(format!("'{text}' names no host: expected HOST:PORT, the address for clients of a node"));
         }
+
         Ok(Self {
             host: host.to_owned(),
             port: port.map(read_port).transpose()?,

@@ -53,11 +53,13 @@ impl CommandLine {
         if !is_called && words.first().is_some_and(|first| ["serve", "check"].contains(&first.as_str())) {
             words.remove(0);
         }
+
         let file = match (words.first(), words.iter().position(|word| word == "--config")) {
             (Some(first), _) if !first.starts_with('-') || first == "-" => Some(words.remove(0).into()),
             (_, Some(at)) if at + 1 < words.len() => words.drain(at..at + 2).next_back().map(PathBuf::from),
             _ => named.map(Path::to_owned),
         };
+
         let format = if program == "valkey-server" { Format::Valkey } else { Format::Redis };
         (is_called || file.as_deref().is_some_and(has_conf_extension)).then_some(Self { format, file, flags: words })
     }
@@ -72,9 +74,11 @@ impl CommandLine {
         for directive in read_flags(&self.flags)? {
             add_or_expand_include(directive, base, 0, &mut directives)?;
         }
+
         (settings.maxmemory_policy, settings.ttl_jitter_percent) = (EvictionPolicy::NoEviction, 0);
         settings.snapshots.points = DEFAULT_SAVE_POINTS.to_vec();
         settings.listen = parameters::read_bind("* -::*", &settings.listen).unwrap_or_default();
+
         let mut redis = RedisCompat { format: self.format, ignored: Vec::new(), renamed: Vec::new() };
         let mut given: Vec<RawSetting> = Vec::new();
         for directive in directives {
@@ -87,6 +91,7 @@ impl CommandLine {
                 merge_directive(directive, &mut given);
             }
         }
+
         redis.ignored.sort_unstable();
         redis.ignored.dedup();
         settings.as_redis = Some(redis);
@@ -159,6 +164,7 @@ fn apply_compat_rules(Directive { name, words, .. }: &Directive, redis: &mut Red
             },
         },
     };
+
     redis.ignored.extend(is_ignored.then(|| name.clone()));
     Ok(!is_ignored)
 }
@@ -173,11 +179,13 @@ fn read_file(path: &Path, base: &Path, depth: usize, directives: &mut Vec<Direct
         if text.is_empty() || text.starts_with(b"#") {
             continue;
         }
+
         let syntax = |problem: &str| ConfigError::Syntax { path: path.to_owned(), line, problem: problem.to_owned() };
         let mut words = words_of(text).filter(|words| !words.is_empty()).ok_or_else(|| syntax("unbalanced quotes"))?;
         if words.get(1).is_some_and(|word| word == "=") {
             return Err(syntax("this is TOML, and a file whose name ends in .conf is read as a redis.conf"));
         }
+
         let name = words.remove(0).to_ascii_lowercase();
         let origin = SettingSource::File { path: path.to_owned(), line };
         add_or_expand_include(Directive { name, words, origin }, base, depth, directives)?;
@@ -201,6 +209,7 @@ fn add_or_expand_include(
         let problem = "the files include each other".to_owned();
         return Err(ConfigError::Refused { name: name.clone(), origin: origin.clone(), problem });
     }
+
     // Resolve includes against `dir`: Redis changes to that directory as soon as it reads the line.
     let dir = directives.iter().rfind(|earlier| earlier.name == "dir").map(|dir| dir.words.join(" "));
     let path = base.join(dir.unwrap_or_default()).join(words.join(" "));
@@ -232,6 +241,7 @@ fn read_flags(args: &[String]) -> Result<Vec<Directive>, ConfigError> {
             origin: SettingSource::CommandLine,
             problem: problem.to_owned(),
         };
+
         let wants_value = directives.last().is_some_and(|last| last.words.is_empty() && last.name != "save");
         match (arg.strip_prefix("--").filter(|_| !wants_value), directives.last_mut()) {
             (Some(flag), _) => {
@@ -261,9 +271,11 @@ pub(crate) fn finalize_settings(settings: &mut Settings) {
     {
         settings.snapshots.points.push(SHUTDOWN_ONLY_SAVE_POINT);
     }
+
     if !settings.is_standalone_redis() {
         return;
     }
+
     let cluster = &mut settings.cluster;
     let tls = &mut settings.tls;
     let for_clients = [&mut cluster.redirect_listen, &mut cluster.replica_listen, &mut tls.redirect_listen];
@@ -286,11 +298,13 @@ pub(crate) fn rewritten_conf_text(text: &str, started: &Settings, settings: &Set
     let may_change = |it: &&Parameter| (!it.is_fixed || it.name == "user") && !is_foreign(it);
     let changed: Vec<_> =
         parameters::all().filter(may_change).filter(|it| it.get(started) != it.get(settings)).collect();
+
     let is_replaced = |line: &&str| {
         let parameter = line.split_ascii_whitespace().next().and_then(parameters::lookup);
         parameter.is_some_and(|parameter| changed.iter().any(|it| it.name == parameter.name))
     };
     let mut lines: Vec<String> = text.lines().filter(|line| !is_replaced(line)).map(str::to_owned).collect();
+
     for parameter in changed {
         let name = parameter.name;
         let value = parameter.get(settings);
@@ -302,6 +316,7 @@ pub(crate) fn rewritten_conf_text(text: &str, started: &Settings, settings: &Set
         };
         lines.extend(value.split('\n').filter(|line| name != "user" || !line.is_empty()).map(quoted));
     }
+
     lines.join("\n") + "\n"
 }
 
@@ -337,6 +352,7 @@ mod tests {
                     user a on nopass +get\nuser b off\n";
         let files = [("redis.conf", main), ("1.part", "maxmemory 1mb"), ("2.part", "maxmemory 2mb")];
         let settings = settings_from(&files, &["rondache", "redis.conf"]).unwrap();
+
         let values = ["listen", "save", "maxmemory"].map(|name| parameter_value(&settings, name));
         assert_eq!(values, ["127.0.0.1:7000", "900 1 300 10", "2097152"]);
         assert!(
@@ -407,8 +423,10 @@ mod tests {
         for (name, value) in [("save", ""), ("timeout", "7"), ("requirepass", "a \"b")] {
             parameters::lookup(name).unwrap().set(&mut after, value).unwrap();
         }
+
         let text = rewritten_conf_text(text, &before, &after);
         assert!(text.starts_with("# mine\nsyslog-enabled no\n"), "{text}");
+
         let again = settings_from(&[("redis.conf", &text)], &args).unwrap();
         assert!(
             again.snapshots.points.is_empty()

@@ -54,6 +54,7 @@ pub(crate) fn markdown() -> String {
             }
         }
     }
+
     page
 }
 

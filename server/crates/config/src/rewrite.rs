@@ -37,6 +37,7 @@ pub fn rewrite(path: &Path, settings: &Settings) -> io::Result<()> {
     } else {
         rewritten_toml_text(&text, settings).map_err(io::Error::other)?
     };
+
     // Write a second file and rename it, so that a crash leaves either the old or the new one complete.
     let beside = path.with_extension("toml.new");
     let holds_secret = parameters::all().any(|parameter| {
@@ -63,6 +64,7 @@ fn replace_file_atomically(path: &Path, beside: &Path, text: &str, holds_secret:
 fn rewritten_toml_text(text: &str, settings: &Settings) -> Result<String, TomlError> {
     let mut document = text.parse::<DocumentMut>()?;
     let defaults = Settings::default();
+
     let mut named = Vec::new();
     for (name, item) in document.iter_mut() {
         let Some(parameter) = parameters::lookup(name.get()) else { continue };
@@ -72,6 +74,7 @@ fn rewritten_toml_text(text: &str, settings: &Settings) -> Result<String, TomlEr
             *item = current_value_as_toml(parameter, settings);
         }
     }
+
     for parameter in parameters::all().filter(|parameter| !named.contains(&parameter.name)) {
         let is_derived = match parameter.name {
             "port" | "bind" | "dir" | "tls-port" => true,
@@ -83,6 +86,7 @@ fn rewritten_toml_text(text: &str, settings: &Settings) -> Result<String, TomlEr
             document[parameter.name] = current_value_as_toml(parameter, settings);
         }
     }
+
     Ok(document.to_string())
 }
 
@@ -149,8 +153,10 @@ mod tests {
         for (name, value) in changes {
             parameters::lookup(name).unwrap().set(&mut settings, value).unwrap();
         }
+
         let file = tempfile::NamedTempFile::new().unwrap();
         rewrite(file.path(), &settings).unwrap();
+
         let mut read = Settings::default();
         read.read_file(file.path()).unwrap();
         for (name, _) in changes {
@@ -180,12 +186,14 @@ mod tests {
         let set = |settings: &mut Settings, name: &str, value: &str| {
             parameters::lookup(name).unwrap().set(settings, value).unwrap();
         };
+
         set(&mut settings, "requirepass-file", secret.path().to_str().unwrap());
         assert!(settings.users.is_default_user_password("hush"));
         assert_eq!(
             rewritten_toml_text("", &settings).unwrap(),
             format!("requirepass-file = \"{}\"\n", secret.path().display())
         );
+
         set(&mut settings, "requirepass", "changed");
         assert!(rewritten_toml_text("", &settings).unwrap().contains("\nrequirepass = \"#"));
     }

@@ -94,6 +94,7 @@ pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), 
     let field = find_rule_option(name).ok_or_else(|| {
         format!("unknown option '{name}', must be one of {}", RULE_OPTIONS.map(|field| field.name).join(", "))
     })?;
+
     let parsed = match field.unit {
         OptionUnit::MsOrAuto if value.eq_ignore_ascii_case("auto") => {
             (field.set)(options, None);
@@ -102,6 +103,7 @@ pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), 
         OptionUnit::Count => value.parse().ok(),
         _ => sizes::parse_duration_ms(value),
     };
+
     let parsed = parsed.and_then(|number| u32::try_from(number).ok()).filter(|number| *number <= field.max);
     let number = parsed.ok_or_else(|| match field.unit {
         OptionUnit::Count => format!("{} must be a number from 0 to {}", field.name, field.max),
@@ -109,6 +111,7 @@ pub fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), 
             format!("{} must be a duration with a unit, such as 500ms or 10s, up to {}s", field.name, field.max / 1000)
         }
     })?;
+
     (field.set)(options, Some(number));
     Ok(())
 }
@@ -179,11 +182,13 @@ pub(crate) fn read_rules(text: &str, before: &Rules) -> Result<Rules, String> {
             wanted.push((prefix, Options::default()));
             continue;
         }
+
         let Some((_, options)) = wanted.last_mut() else {
             return Err(format!("a prefix must stand before '{word}', such as 'page: {word} …'"));
         };
         set_option(options, word, words.next().unwrap_or_default())?;
     }
+
     rebuild_rules(wanted, before)
 }
 
@@ -226,6 +231,7 @@ pub(crate) fn read_jitter_keys(text: &str) -> Result<Rules, String> {
             _ => wanted.push((read_prefix(word)?, options)),
         }
     }
+
     let exempts_none = wanted.iter().all(|(_, options)| options.jitter_percent > 0);
     if exempts_none && wanted.len() > 1 && wanted.iter().any(|(prefix, _)| prefix.is_empty()) {
         return Err("'all' needs no further prefix: write 'all except PREFIX' to exempt one".to_owned());
@@ -268,6 +274,7 @@ fn read_prefix(word: &str) -> Result<Box<[u8]>, String> {
         return Ok(Box::default());
     }
     check_no_wildcard(word.as_bytes())?;
+
     let mut prefix = Vec::new();
     let mut rest = word;
     while let Some((plain, escaped)) = rest.split_once('\\') {
@@ -330,6 +337,7 @@ mod tests {
             let refusal = read(text).map(|_| ()).unwrap_err();
             assert!(refusal.contains(expected), "{text}: {refusal}");
         }
+
         assert!(read(&"x".repeat(PREFIX_LEN_MAX + 1)).is_err());
         let many: Vec<String> = (0..=RULES_MAX).map(|number| number.to_string()).collect();
         assert!(read(&many.join(" ")).is_err());
@@ -348,9 +356,11 @@ mod tests {
         ) {
             let options = Options { early_ms, ..Options::default() };
             let rules = Rules::new(prefixes.into_iter().map(|prefix| (prefix.into(), options)), &Rules::default());
+
             let again = read(&show_rules(&rules)).unwrap();
             let plain = |rules: &Rules| rules.iter().map(|rule| (rule.prefix.clone(), rule.options)).collect::<Vec<_>>();
             prop_assert_eq!(plain(&again), plain(&rules));
+
             let named = read_jitter_keys(&format!("except {}", show_jitter_keys(&rules))).unwrap();
             prop_assert!(named.iter().map(|rule| &rule.prefix).eq(rules.iter().map(|rule| &rule.prefix)));
         }

@@ -143,6 +143,7 @@ impl Settings {
                 vec![in_file, environment.given, command_line.given]
             }
         };
+
         for mut given in sources {
             // Resolve these paths against the start directory: they are used before the node changes to `dir`.
             let is_path = |name: &str| ["dir", "requirepass-file", "cluster-secret-file"].contains(&name);
@@ -153,6 +154,7 @@ impl Settings {
             }
             settings.apply(given)?;
         }
+
         if settings.as_redis.is_some() {
             redis::finalize_settings(&mut settings);
         }
@@ -198,10 +200,12 @@ fn has_name_or_alias(parameter: &Parameter, name: &str) -> bool {
 pub(crate) fn most_similar_name<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     /// Longer names get no suggestion: they are unlikely to be typos, and their edit distance is expensive to compute.
     const NAME_LEN_MAX: usize = 64;
+
     let length = name.chars().count();
     if length > NAME_LEN_MAX {
         return None;
     }
+
     let name = name.to_ascii_lowercase();
     let distance_max = (length / 3).clamp(1, 4);
     // Skip candidates whose set of letters differs too much, before computing the costly edit distance. One edit

@@ -143,9 +143,11 @@ pub fn signing_advice(file: &str, key: &str, authority: Option<&str>, hosts: &[&
             (format!("if the authority's key is {key}"), format!("-CA {} -CAkey {key}", shell_word(path)))
         }
     };
+
     let kind = |host: &str| if host.parse::<std::net::IpAddr>().is_ok() { "IP" } else { "DNS" };
     let names = Vec::from_iter(hosts.iter().map(|host| format!("{}:{host}", kind(host)))).join(",");
     let names = if hosts.is_empty() { names } else { format!(" -addext subjectAltName={}", shell_word(&names)) };
+
     format!(
         "Make a new one like this, {note}: openssl x509 -x509toreq -in {file} -key {key} -copy_extensions copy | \
          openssl req -x509 -in /dev/stdin {signer} -days 365 -copy_extensions copy \

@@ -521,6 +521,7 @@ pub fn write_client_list_line(out: &mut String, client: &Client, now_ms: u64, ru
     let messages = client.mailbox.len();
     let waiting_bytes = client.mailbox.waiting_bytes();
     let memory_bytes = memory_usage(client, &facts);
+
     let age_s = now_ms.saturating_sub(client.created_ms) / 1000;
     let idle_s = now_ms.saturating_sub(client.active_ms.load(Relaxed)) / 1000;
     let events = if waiting_bytes > 0 { "rw" } else { "r" };
@@ -528,6 +529,7 @@ pub fn write_client_list_line(out: &mut String, client: &Client, now_ms: u64, ru
     let multi = facts.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
     let redirect = if facts.is_tracking { i64::try_from(facts.redirect).unwrap_or(0) } else { -1 };
     let user = facts.user.as_deref().unwrap_or(DEFAULT_USER);
+
     // Writing to a string never fails.
     let _ = write!(
         out,

@@ -239,6 +239,7 @@ impl Mailbox {
         if !self.has_pending() {
             return None;
         }
+
         let mut inner = self.inner.lock();
         let mut taken = 0;
         while goes_on(&inner, taken)
@@ -247,9 +248,11 @@ impl Mailbox {
             taken += message.len();
             out.extend_from_slice(&message);
         }
+
         if inner.messages.is_empty() && inner.messages.capacity() > RETAINED_CAPACITY_MAX {
             inner.messages = VecDeque::new();
         }
+
         self.queued_bytes.fetch_sub(taken, Ordering::Relaxed);
         // Keep `has_message_or_close` set if the connection must close, so that every later call also returns the reason.
         self.has_message_or_close.store(inner.close.is_some() || !inner.messages.is_empty(), Ordering::Release);

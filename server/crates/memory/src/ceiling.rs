@@ -136,6 +136,7 @@ impl Memory {
         let Some(&(ceiling, reserve)) = self.ceiling.bytes_and_reserve.get().filter(|_| self.is_limited()) else {
             return;
         };
+
         // Skip this measurement if the lock is busy. Another thread is measuring now, or a later write will.
         let Some(mut limit) = self.limit.try_lock() else { return };
         let Some(mut resident) = os::private_bytes() else { return };
@@ -143,10 +144,12 @@ impl Memory {
             allocator.return_free_pages(true);
             resident = os::private_bytes().unwrap_or(resident);
         }
+
         self.ceiling.is_exceeded.store(resident > ceiling, Relaxed);
         self.ceiling.is_near_oom_kill.store(resident > ceiling + reserve / 2, Relaxed);
         let held = self.current_usage();
         self.ceiling.key_bytes_at_last_measurement.store(held.dataset_bytes(), Relaxed);
+
         // A buffer that changes hands is counted twice for a moment, so the keys may have anything between these two
         // amounts. A cap from the lower one would outlast that moment, and evict as much as the buffer holds.
         let used = self.limit_bytes.load(Relaxed).clamp(held.dataset_bytes(), held.total);
@@ -154,6 +157,7 @@ impl Memory {
         let advance = if self.compaction.closes_large_gaps.load(Relaxed) { reserve / 4 } else { 0 };
         let cap = (used + ceiling + advance).saturating_sub(resident).max(ceiling / CONTAINER_TO_RESERVE_RATIO);
         limit.set_container_cap(cap);
+
         let in_force = self.limit_bytes.load(Relaxed).max(limit.bytes());
         self.limit_bytes.store(if limit.bytes() == 0 { 0 } else { in_force.min(cap) }, Relaxed);
     }

@@ -74,6 +74,7 @@ impl Memory {
         if !flushed.is_slow_to_free() {
             return;
         }
+
         let mut work = self.freeing.work.lock();
         if !work.has_thread {
             let memory = self.clone();
@@ -82,6 +83,7 @@ impl Memory {
                 Err(error) => tracing::warn!(%error, "removed keys are freed on the spot"),
             }
         }
+
         if work.has_thread && work.waiting.len() < QUEUE_LEN_MAX {
             work.pending_keys += flushed.len();
             work.waiting.push_back(flushed);

@@ -103,6 +103,7 @@ impl Memory {
         if settings.keep.is_empty() || !spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) {
             return Ok(());
         }
+
         let mut adds = false;
         let mut pops = false;
         // Ignore malformed key arguments here: the command's handler reports them.
@@ -120,6 +121,7 @@ impl Memory {
         if !adds || pops {
             return Ok(());
         }
+
         self.check_kept_growth(settings, args.encoded_len() + KEY_OVERHEAD_BYTES)?;
         if spec.group == Group::List && self.are_kept_keys_full(settings) {
             Err(CommandError::KeptKeysFull)
@@ -149,6 +151,7 @@ impl Memory {
     pub fn advance_kept_keys_scan(&self, store: &Store, settings: &Settings, steps_min: u64) {
         let KeptKeysUsage { tally, bytes, unscanned_bytes, gained_at_ms, saved_bytes } = &self.kept;
         let Some(mut tally) = tally.try_lock() else { return };
+
         if settings.keep.is_empty() || settings.maxmemory_bytes == 0 {
             *tally = KeptKeysMeter::default();
         } else {
@@ -159,6 +162,7 @@ impl Memory {
                 (0..due.max(steps_min).min(SCAN_STEPS_PER_CALL_MAX)).take_while(|_| tally.step(store, &settings.keep));
             unscanned_bytes.fetch_sub(due.min(steps.count() as u64) * step_bytes, Relaxed);
         }
+
         let had_room = !self.are_kept_keys_full(settings);
         let has_gained = tally.saved_bytes() > saved_bytes.load(Relaxed) + COMPRESSION_GAIN_BYTES_MIN;
         if (had_room || has_gained) && exceeds_kept_keys_limit(settings, tally.bytes()) {

@@ -134,6 +134,7 @@ impl Memory {
     pub fn apply_settings(&self, store: &Store, settings: &Settings) {
         self.client_bytes_max.store(settings.client_buffers_bytes_max(), Relaxed);
         self.set_in_flight_budget(settings);
+
         {
             let mut limit = self.limit.lock();
             limit.set_maxmemory(settings.maxmemory_bytes);
@@ -141,6 +142,7 @@ impl Memory {
             let used = self.current_usage().dataset_bytes();
             let evicts = settings.maxmemory_policy != EvictionPolicy::NoEviction;
             self.evicts.store(evicts && wanted > 0, Relaxed);
+
             let now = match self.limit_bytes.load(Relaxed) {
                 _ if wanted == 0 || !evicts => wanted,
                 0 => wanted.max(used),
@@ -152,6 +154,7 @@ impl Memory {
             self.limit_bytes.store(now, Relaxed);
             self.grace_ticks.store(LOWERED_MAXMEMORY_GRACE_TICKS, Relaxed);
         }
+
         let scope = match settings.maxmemory_policy {
             EvictionPolicy::AllKeysS3Fifo => Some(Scope::All),
             EvictionPolicy::VolatileS3Fifo => Some(Scope::Volatile),
@@ -243,6 +246,7 @@ impl Memory {
         if self.has_room() {
             return true;
         }
+
         self.note_written(self.key_bytes().saturating_sub(self.limit_bytes.load(Relaxed)));
         for count in (1_u64..).take_while(|_| !self.has_room()) {
             if count.is_multiple_of(EVICTIONS_PER_PROGRESS_REPORT) {
@@ -252,6 +256,7 @@ impl Memory {
             if self.await_freeing() {
                 continue;
             }
+
             let has_failed = !self.evict_with_backoff(ks, settings, rng);
             if has_failed && ks.store().abort_snapshot_holding_flushed_keys() && !self.exceeds_limit_by_one_nth(8) {
                 return true;
@@ -264,6 +269,7 @@ impl Memory {
                 // evict, so let the write proceed.
                 return true;
             }
+
             if self.lacks_victims.load(Relaxed) != has_failed {
                 self.lacks_victims.store(has_failed, Relaxed);
             }
@@ -272,6 +278,7 @@ impl Memory {
             }
             self.pressure.note_evicted_by_write();
         }
+
         true
     }
 
@@ -323,6 +330,7 @@ impl Memory {
         }
         self.update_cap_from_rss();
         self.tick_pressure();
+
         let Some(gap_bytes) = self.is_limited().then(fragmented_bytes).flatten() else { return };
         let mut limit = self.limit.lock();
         limit.tick_rebalance_bonus(held.dataset_bytes() + 2 * pressure::eviction_margin_bytes(held.dataset_bytes()));
@@ -395,11 +403,13 @@ impl Memory {
             limit.finish_lowering();
             return false;
         }
+
         if self.compaction.may_free_memory.load(Relaxed)
             && self.grace_ticks.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
         {
             return false;
         }
+
         if self.pressure.has_incoming_streams() {
             // This node cannot evict the keys that it holds as a replica. It asks their owners, and they need time. So
             // lower the limit only once per tick, and by only half of `margin`, the headroom for replicated writes.
@@ -413,6 +423,7 @@ impl Memory {
             self.limit_bytes.store(next.max(wanted), Relaxed);
             return false;
         }
+
         let next = now.min(self.current_usage().dataset_bytes()).saturating_sub(LIMIT_STEP_BYTES).max(wanted);
         self.limit_bytes.store(next, Relaxed);
         true

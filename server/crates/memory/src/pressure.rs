@@ -182,6 +182,7 @@ impl Memory {
             pending_evictions.own -= self.pressure.evicted_by_writes.swap(0, Relaxed) as f64;
             pending_evictions.start_round(excess, census.keys as f64, census.held_keys as f64)?
         };
+
         (0..count).all(|_| self.evict_with_backoff(ks, settings, rng));
         Some(share)
     }
@@ -198,6 +199,7 @@ impl Memory {
         rng: &mut fastrand::Rng,
     ) -> bool {
         let Some(scope) = eviction_scope(settings.maxmemory_policy) else { return false };
+
         // If this node has free memory, evict only from the slots of the full replica. Otherwise choose among all keys,
         // which finds better victims.
         let limit_bytes = self.limit_bytes.load(Relaxed);
@@ -205,6 +207,7 @@ impl Memory {
             limit_bytes == 0 || self.current_usage().dataset_bytes() < limit_bytes / 100 * NEARLY_FULL_PERCENT;
         let replica = has_room.then_some(replica);
         let keys = ks.eviction_census(Candidates { scope, replica, keep: &settings.keep }).keys;
+
         // Round up or down at random, so that the count is right on average even if the share is less than one key.
         let count = (share * keys as f64 + rng.f64()) as usize;
         (0..count).all(|_| evict_one(ks, settings, replica, rng));

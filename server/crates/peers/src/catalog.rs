@@ -292,6 +292,7 @@ impl Catalog {
             self.fill_from_own_settings();
             return self.merge(vec![cluster_version_entry(self.versions.1)]);
         };
+
         // If the saved catalog names no cluster version, the cluster has the first one. A restart must not make it jump
         // to this program's newest version.
         let mut items = self.merge(vec![cluster_version_entry(super::version::FIRST_VERSION)]);
@@ -301,6 +302,7 @@ impl Catalog {
                 edited.iter().flat_map(|item| self.set_from_own_config(item, now_ms)).map(|change| change.item),
             );
         }
+
         self.fill_from_own_settings();
         items.extend(edited.into_iter().chain(self.apply_range_tombstones()));
         items
@@ -326,10 +328,12 @@ impl Catalog {
             Kind::User => settings.users.get(name).map(|user| rules::describe(user)),
             _ => parameters::lookup(name).map(|parameter| parameter.get_for_catalog(settings)),
         };
+
         let (rules, items): (Vec<&ItemKey>, Vec<&ItemKey>) =
             items.iter().partition(|item| item.0 == Kind::Setting && item.1 == SHIELD_RULES);
         let mut values: BTreeMap<ItemKey, Option<String>> =
             items.into_iter().map(|item| (item.clone(), value_of(item))).collect();
+
         if !rules.is_empty() {
             values.extend(self.live_items_of(Kind::Rule).map(|item| (item.clone(), None)));
             values.extend(
@@ -337,6 +341,7 @@ impl Catalog {
             );
             values.retain(|item, value| item.0 != Kind::Rule || self.get(item) != value.as_deref());
         }
+
         values.into_iter().map(|(item, value)| self.set(item, value, now_ms)).collect()
     }
 
@@ -437,11 +442,13 @@ impl Catalog {
                 self.entries.insert(change.item.clone(), change);
             }
         }
+
         items.extend(self.apply_range_tombstones());
         if self.is_initialized() && !was_known {
             // Users and rules from this node's configuration are removed unless the cluster has them too.
             items.extend(self.own.keys().filter(|item| item.0 != Kind::Setting && self.get(item).is_none()).cloned());
         }
+
         // Apply the default user again if its agreed configuration has changed: `with_own_password` depends on it.
         items.extend(
             items
@@ -546,6 +553,7 @@ impl Catalog {
                 }
                 _ => Ok(()),
             };
+
             if let Err(refusal) = applied {
                 tracing::warn!(?item, refusal, "this node cannot apply an item of the cluster's catalog");
             }
@@ -736,13 +744,16 @@ mod tests {
         let mut joiner = Member::new(2, &[]);
         joiner.merge_from(&founder);
         assert!(joiner.0.reset_unconfigured_items(&[founder.0.configured_hashes()], 200).is_empty());
+
         let before = catalog_items_in_settings(&founder.1);
         joiner.0.reset_unconfigured_items(&[], 200);
         founder.merge_from(&joiner);
         assert_eq!(catalog_items_in_settings(&founder.1), Member::new(3, &configured[3..]).0.own);
+
         founder.0.apply_agreed_config(&[joiner.0.configured_hashes()], 300);
         joiner.merge_from(&founder);
         assert_eq!(catalog_items_in_settings(&joiner.1), before);
+
         joiner.0.set(user("u"), Some(before[&user("u")].clone()), 400);
         assert!(joiner.0.reset_unconfigured_items(&[], 500).iter().all(|change| change.item != user("u")));
     }
@@ -755,13 +766,16 @@ mod tests {
             let item = |name: &str| (kind, name.to_owned());
             ["0", "kept", "gone"].into_iter().for_each(|name| drop(stayed.0.set(item(name), Some(String::new()), 200)));
             away.merge_from(&stayed);
+
             away.0.set(item("gone"), None, 250);
             (0..=TOMBSTONES_MAX).for_each(|number| drop(stayed.0.set(item(&number.to_string()), None, 300)));
             assert!(stayed.0.compact_tombstones(2_000).is_empty() && stayed.0.compact_tombstones(9_000).len() == 1);
             away.0.set(item("later"), Some(String::new()), 9_000);
+
             let (first, second) = if is_away_first { (&mut away, &mut stayed) } else { (&mut stayed, &mut away) };
             first.merge_from(second);
             second.merge_from(first);
+
             let names = away.0.live_items_of(kind).map(|item| &item.1).filter(|name| *name != DEFAULT_USER);
             assert_eq!(Vec::from_iter(names), ["kept", "later"]);
             assert!(away.0.digest() == stayed.0.digest() && away.1.users.get("0").is_none());

@@ -150,6 +150,7 @@ pub fn own_addrs(settings: &Settings) -> Addrs {
     let plain = settings.plain_ports();
     let tls = settings.tls_ports();
     let with_tls = ClientAddrs { main: first(&tls.main), redirect: first(&tls.redirect), replica: first(&tls.replica) };
+
     Addrs {
         client: first(&settings.main_addrs()),
         redirect: first(&plain.redirect),

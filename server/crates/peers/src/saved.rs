@@ -121,6 +121,7 @@ impl SavedCluster {
                 None => members.push(SavedMember { info: other.info.clone(), seen_ms: now_ms }),
             }
         }
+
         // A former member stays if this node has moved to its address. Without any, the node would start alone.
         let is_taken = |place: SocketAddr| members.iter().any(|member| member.info.addrs.bus == place);
         let mut former = std::mem::take(&mut self.members);
@@ -129,11 +130,13 @@ impl SavedCluster {
         });
         former.sort_by_key(|old| std::cmp::Reverse(old.seen_ms));
         former.truncate(FORMER_MEMBERS_MAX);
+
         // Mark a member that was forgotten after `forget-after` as having left, as `rondache forget` does. Otherwise it
         // would count towards the quorum again after a restart of the cluster.
         for SavedMember { info, .. } in former.iter_mut().filter(|old| !old.info.is_leaving) {
             (info.is_leaving, info.version) = (true, info.version.saturating_add(1));
         }
+
         members.append(&mut former);
         self.members = members;
     }
@@ -160,6 +163,7 @@ pub async fn keep_file_updated(
     let mut saved = SavedCluster { name, facts: joined.facts, dir_id: me.dir_id, members, obstacles: Vec::new() };
     let file =
         FlushOnDrop(Arc::new(FileWriter { path, problems: problems.clone(), content: Mutex::new(saved.clone()) }));
+
     let mut written = None;
     let mut is_told = false;
     loop {
@@ -171,6 +175,7 @@ pub async fn keep_file_updated(
             (me.dir_id, saved.dir_id, written) = (dir_id, dir_id, None);
             net.update_own_info(move |me| me.dir_id = dir_id).await;
         }
+
         saved.update_members(&view, &me, clock::unix_ms());
         let infos: Vec<MemberInfo> = saved.members.iter().map(|member| member.info.clone()).collect();
         if written.as_ref() != Some(&infos) {
@@ -191,6 +196,7 @@ pub async fn keep_file_updated(
                 _ => {}
             }
         }
+
         tokio::select! {
             changed = net.view.changed() => match changed {
                 Ok(()) => tokio::time::sleep(WRITE_DEBOUNCE).await,

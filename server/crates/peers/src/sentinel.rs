@@ -17,12 +17,15 @@ pub fn usable_members_master_first<'s>(status: &'s ClusterStatus, settings: &Set
     if status.is_searching_for_cluster() || awaits_former_members || is_cut_off(status, settings) {
         return Vec::new();
     }
+
     let slot = (0..DATABASES).find_map(|db| settings.cluster.whole_databases.database(db).whole_slot()).unwrap_or(0);
     let range = status.ranges.iter().find(|range| slot <= range.last);
     let holders = || range.into_iter().flat_map(|range| range.owner.iter().chain(&range.replicas));
+
     let is_usable = |member: &MemberStatus| !member.state.is_gone() && member.state != MemberState::Leaving;
     let mut members = Vec::from_iter(status.known_members().filter(|(_, member)| is_usable(member)));
     members.sort_by_key(|(place, _)| holders().position(|holder| holder == place).unwrap_or(usize::MAX));
+
     let uses_tls = !settings.tls_ports().main.is_empty();
     members
         .into_iter()

@@ -198,6 +198,7 @@ impl SharedCatalog {
         if !state.catalog.is_initialized() {
             return;
         }
+
         let is_oldest = view.has_quorum() && view.oldest().is_some_and(|oldest| oldest.info.identity == me);
         let mut changes = if is_oldest { state.catalog.compact_tombstones(clock::unix_ms()) } else { Vec::new() };
         if !state.missed_stop.is_empty() {
@@ -205,6 +206,7 @@ impl SharedCatalog {
             changes.push(state.catalog.set(missed_stop_key(), value, clock::unix_ms()));
             state.missed_stop.clear();
         }
+
         if !changes.is_empty() {
             self.queue_for_broadcast(state, changes);
         }
@@ -295,6 +297,7 @@ impl SharedCatalog {
                 let is_sent = |change: &&Change| {
                     state.library_changed_ms.get(&change.item).is_none_or(|at_ms| *at_ms < first_seen_ms)
                 };
+
                 let differs = state.catalog.is_initialized() && digest != state.catalog.digest();
                 let changes = split_into_messages(state.catalog.changes().filter(|change| differs && is_sent(change)));
                 let end = CatalogMessage::Compared { round, configured: state.catalog.configured_hashes().clone() };
@@ -333,14 +336,17 @@ impl SharedCatalog {
         if others.len() + 1 < view.live().count() || !state.catalog.is_initialized() {
             return String::new();
         }
+
         let has_heard_all = others.len() + 1 >= view.quorum_population();
         let mut changes =
             if has_heard_all { state.catalog.apply_agreed_config(&others, clock::unix_ms()) } else { Vec::new() };
+
         // Reset nothing just after a member has left. It may only be restarting, and still configure the item.
         let mut left = view.members.values().filter(|member| !member.may_serve() && member.info.is_leaving);
         if has_heard_all && left.all(|member| view.live().any(|live| live.info.replaces(&member.info))) {
             changes.extend(state.catalog.reset_unconfigured_items(&others, clock::unix_ms()));
         }
+
         if !changes.is_empty() {
             let items: Vec<ItemKey> = changes.iter().map(|change| change.item.clone()).collect();
             let agreed: Vec<_> = items.iter().filter(|item| item.0 != Kind::Configured).collect();
@@ -351,6 +357,7 @@ impl SharedCatalog {
             self.apply(state, items, cell);
             self.queue_for_broadcast(state, changes);
         }
+
         let names: Vec<&str> = state.catalog.unagreed_config_items().map(|((_, name), _)| name.as_str()).collect();
         names.join(", ")
     }

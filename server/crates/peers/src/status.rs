@@ -72,9 +72,11 @@ pub fn with_current_owners(snapshot: Arc<ClusterStatus>, routing: &Routing) -> A
     if !routing.is_clustered() {
         return snapshot;
     }
+
     let places: HashMap<&str, u16> = snapshot.members.iter().map(|member| member.id.as_str()).zip(0..).collect();
     let peers: Vec<Option<u16>> =
         routing.peers().iter().map(|peer| places.get(peer.identity.id.to_string().as_str()).copied()).collect();
+
     let mut runs = snapshot.ranges.iter().peekable();
     let ranges = SlotRange::group_slots_by_holders(|slot| {
         while runs.next_if(|run| run.last < slot).is_some() {}
@@ -86,6 +88,7 @@ pub fn with_current_owners(snapshot: Arc<ClusterStatus>, routing: &Routing) -> A
         };
         (owner, replicas.iter().copied().filter(|copy| Some(*copy) != owner).collect())
     });
+
     let mut members = snapshot.members.clone();
     for (place, member) in (0..).zip(&mut members) {
         member.slots_owned = ranges.iter().filter(|range| range.owner == Some(place)).map(SlotRange::len).sum();
@@ -207,6 +210,7 @@ mod tests {
             snapshot.ranges,
             "alone, the snapshot stands"
         );
+
         routing.set_clustered(true);
         let [b, c] = [2, 3].map(|id| {
             let addrs = snapshot.members[id as usize - 1].addrs;
@@ -214,12 +218,14 @@ mod tests {
                 Peer { identity: Identity { generation: 1, id: NodeId(id) }, addrs, hostname: None, is_dead: false };
             routing.put_peer(peer).unwrap()
         });
+
         for range in &snapshot.ranges {
             for slot in range.first..=range.last {
                 routing.set(slot, [Route::Mine, Route::Peer(b), Route::Peer(c)][usize::from(slot / 5462)], false);
             }
         }
         assert_eq!(with_current_owners(snapshot.clone(), &routing).ranges, snapshot.ranges);
+
         routing.set(0, Route::Peer(b), true);
         routing.set(1, Route::Parked, true);
         let now = with_current_owners(snapshot, &routing);

@@ -119,6 +119,7 @@ mod tests {
     #[test]
     fn version_rises_only_after_all_members_have_spoken_it_for_the_whole_delay() {
         assert_eq!(second_of_version_upgrade(0..100, |_| UPGRADED_MEMBERS), Some(10));
+
         let old: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 1, Health::Alive)];
         let dead: Members<'_> = &[(1, 2, Health::Alive), (2, 2, Health::Alive), (3, 2, Health::Dead)];
         for members in [old, dead] {

@@ -16,9 +16,11 @@ pub fn for_each_slot(db: Database, spec: &'static CommandSpec, args: &Args<'_>, 
     if let Some(slot) = whole_database_slot_for(db, spec) {
         return visit(slot);
     }
+
     let mut last = None;
     let arg = |index| args.get(index);
     let _ = for_each_key(spec, args.len(), arg, |key| visit(db.slot_of(last.insert(arg(key.index)))));
+
     // MOVE and COPY write their last key to another database, so visit its slot there too: it may differ.
     spec.databases.for_each_index(args.len(), arg, |index| {
         if let (Some(key), Ok(other)) = (last, parse_db_index(args, index)) {

@@ -45,11 +45,13 @@ impl Buffers {
         self.args.clear();
         self.ranges.clear();
         self.reply.clear();
+
         for text in short.iter().flatten() {
             let start = self.args.len() as u32;
             self.args.extend_from_slice(text);
             self.ranges.push(ArgRange { start, end: self.args.len() as u32 });
         }
+
         for value in values {
             let start = self.args.len() as u32;
             match value {
@@ -86,20 +88,24 @@ fn run_command(
     if short[0].is_none() && args.is_empty() {
         return refusal(b"ERR Please specify at least one argument for this call");
     }
+
     let room = available_memory(lua);
     if !buffers.set_args(short, args, room)? {
         return refusal(b"ERR Command arguments must be strings or integers");
     }
+
     let Buffers { args, ranges, reply } = buffers;
     let has_run =
         with_host(|host| host.call(&Args::new(args, ranges), reply, room.saturating_sub(args.len()))).is_some();
     if !has_run {
         return refusal(b"ERR commands can be called by running scripts only");
     }
+
     // The most common reply needs no memory.
     if let Some(number) = reply.strip_prefix(b":").and_then(|line| parse_i64(line.trim_ascii_end())) {
         return Ok((Value::Integer(number), Value::Nil));
     }
+
     host::without_memory_limit(lua, || {
         let value = ReplyReader { lua, names, rest: reply, budget: Budget::new(lua) }.read(0)?;
         Ok(if reply.starts_with(b"-") { (Value::Nil, value) } else { (value, Value::Nil) })
@@ -114,12 +120,14 @@ fn log(lua: &Lua, args: MultiValue) -> CallbackResult {
     let Some(level) = lua.coerce_number(args[0].clone())? else {
         return Err("First argument must be a number (log level).".into());
     };
+
     let mut text = Vec::new();
     for value in args.iter().skip(1) {
         if let Some(part) = lua.coerce_string(value.clone())? {
             text.extend(part.as_bytes().iter().chain(b" ").take(LOG_LEN_MAX - text.len()));
         }
     }
+
     let text = String::from_utf8_lossy(text.trim_ascii_end());
     match level as i64 {
         0 => tracing::trace!("script: {text}"),
@@ -185,10 +193,12 @@ fn error_reply(lua: &Lua, args: &MultiValue) -> mlua::Result<Table> {
         (1, Some(Value::String(text))) => text.as_bytes().to_vec(),
         _ => b"ERR wrong number or type of arguments".to_vec(),
     };
+
     let mut text = text.strip_prefix(b"-").unwrap_or(&text);
     while let [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
     }
+
     // A text without a space has no error code of its own, so prefix it with `ERR`.
     let code: &[u8] = if text.contains(&b' ') { b"" } else { b"ERR " };
     table.raw_set("err", lua.create_string([code, text].concat())?)?;
@@ -222,6 +232,7 @@ impl Options {
 /// Creates the table from which `prelude.lua` builds the sandbox.
 pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, options: &Options) -> mlua::Result<Table> {
     let host = lua.create_table()?;
+
     let buffers = Rc::new(RefCell::new(Buffers::default()));
     for (name, raises) in [("call", true), ("pcall", false)] {
         let buffers = buffers.clone();
@@ -238,6 +249,7 @@ pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, opti
         };
         host.raw_set(name, create_padded_function(lua, SHORT_ARGS_MAX, run)?)?;
     }
+
     host.raw_set(
         "error_reply",
         create_raising_function(lua, |lua, args| return_one(Value::Table(error_reply(lua, &args)?)))?,
@@ -250,6 +262,7 @@ pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, opti
         "where",
         lua.create_function(|lua, ()| Ok(script_source_location(lua, SEARCHED_STACK_FRAMES_MAX).unzip()))?,
     )?;
+
     host.raw_set("log", create_redis_api_function(lua, names, log)?)?;
     host.raw_set("setresp", create_redis_api_function(lua, names, set_resp)?)?;
     host.raw_set("set_repl", create_redis_api_function(lua, names, set_repl)?)?;
@@ -257,6 +270,7 @@ pub(crate) fn create_host_api_table(lua: &Lua, names: &Rc<ReplyFieldNames>, opti
     host.raw_set("acl_check_cmd", create_redis_api_function(lua, names, acl_check_cmd)?)?;
     host.raw_set("register_function", create_redis_api_function(lua, names, functions::register)?)?;
     host.raw_set("constants", lua.create_function(|lua, ()| constants(lua))?)?;
+
     numbers::add_random_functions(lua, &host, &options.random)?;
     host.raw_set("bit", numbers::bit_library(lua)?)?;
     host.raw_set("cjson", json::library(lua, &options.json)?)?;
@@ -285,6 +299,7 @@ fn constants(lua: &Lua) -> mlua::Result<Table> {
         ("REPL_ALL", 3),
         ("REDIS_VERSION_NUM", version_number(REDIS_VERSION)),
     ];
+
     numbers.into_iter().try_for_each(|(name, value)| redis.raw_set(name, value))?;
     redis.raw_set("REDIS_VERSION", REDIS_VERSION)?;
     redis.raw_set("SERVER_NAME", "rondache")?;

@@ -117,6 +117,7 @@ impl BusyScripts {
         if list.is_empty() && ahead.is_some_and(|(_, at)| at.elapsed() < KILL_COMMAND_LAG_MAX) {
             return Ok(());
         }
+
         let Some(first) = list.first() else {
             return Err(CommandError::coded("NOTBUSY No scripts in execution right now."));
         };
@@ -124,6 +125,7 @@ impl BusyScripts {
         if of_kind.peek().is_none() {
             return Err(first.kind.busy_error());
         }
+
         let killed = of_kind
             .filter(|overdue| !overdue.has_written.load(Relaxed))
             .map(|overdue| overdue.is_killed.store(true, Relaxed))

@@ -113,12 +113,14 @@ impl<'r> ReplyReader<'r> {
 
     pub(crate) fn read(&mut self, depth: usize) -> Result<Value, Failure> {
         self.budget.check_limits(0)?;
+
         let lua = self.lua;
         let names = self.names;
         let Some((kind, _)) = self.rest.split_first().filter(|_| depth < DEPTH_MAX) else { return Ok(Value::Nil) };
         let line = &self.read_line()[1..];
         let number = || std::str::from_utf8(line).ok().and_then(|text| text.parse::<i64>().ok());
         let len = || number().and_then(|len| usize::try_from(len).ok());
+
         Ok(match kind {
             b':' => Value::Integer(number().unwrap_or(0)),
             b'$' => match len() {
@@ -221,6 +223,7 @@ impl ResultWriter<'_, '_> {
         if !self.reply.has_room_for(0) {
             return Err(ResultWriteError::TooLarge);
         }
+
         match value {
             Value::String(text) => {
                 let bytes = text.as_bytes();
@@ -247,6 +250,7 @@ impl ResultWriter<'_, '_> {
             self.reply.error(text);
             return Ok(());
         }
+
         let expected = table.raw_len();
         if expected == 0 && self.try_write_typed_table(table, depth)? {
             return Ok(());
@@ -255,6 +259,7 @@ impl ResultWriter<'_, '_> {
             self.reply.simple_bytes(&text.as_bytes());
             return Ok(());
         }
+
         let header_at = self.reply.len();
         self.reply.array(expected);
         let header = header_at..self.reply.len();
@@ -263,6 +268,7 @@ impl ResultWriter<'_, '_> {
             self.write(&value?, depth + 1)?;
             len += 1;
         }
+
         if len != expected {
             // The array ends at its first nil, as in Redis. Correct the length in the header that is already written.
             let mut right = Vec::new();
@@ -279,6 +285,7 @@ impl ResultWriter<'_, '_> {
             self.reply.simple_bytes(&text.as_bytes());
             return Ok(true);
         }
+
         match table.raw_get::<Value>(&names.double)? {
             Value::Number(number) => {
                 self.reply.double(number);
@@ -290,12 +297,14 @@ impl ResultWriter<'_, '_> {
             }
             _ => {}
         }
+
         if let Value::String(digits) = table.raw_get::<Value>(&names.big_number)? {
             let digits: Vec<u8> =
                 digits.as_bytes().iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }).collect();
             self.reply.big_number(digits);
             return Ok(true);
         }
+
         if let Value::Table(verbatim) = table.raw_get::<Value>(&names.verbatim)?
             && let (Value::String(format), Value::String(text)) =
                 (verbatim.raw_get::<Value>("format")?, verbatim.raw_get::<Value>("string")?)
@@ -305,6 +314,7 @@ impl ResultWriter<'_, '_> {
             self.reply.verbatim(three, &text.as_bytes());
             return Ok(true);
         }
+
         if let Value::Table(map) = table.raw_get::<Value>(&names.map)? {
             self.reply.map(map.pairs::<Value, Value>().count());
             for pair in map.pairs::<Value, Value>() {
@@ -314,6 +324,7 @@ impl ResultWriter<'_, '_> {
             }
             return Ok(true);
         }
+
         if let Value::Table(set) = table.raw_get::<Value>(&names.set)? {
             self.reply.set(set.pairs::<Value, Value>().count());
             for pair in set.pairs::<Value, Value>() {
@@ -321,6 +332,7 @@ impl ResultWriter<'_, '_> {
             }
             return Ok(true);
         }
+
         Ok(false)
     }
 }

@@ -117,12 +117,15 @@ impl Engine {
             RAISING_WRAPPER_KEY,
             lua.globals().raw_get::<Table>("sandbox")?.raw_get::<Function>(RAISING_WRAPPER_KEY)?,
         )?;
+
         let names = Rc::new(ReplyFieldNames::new(&lua)?);
         let options = api::Options::default();
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
         let sandbox: Table = prelude.call(api::create_host_api_table(&lua, &names, &options)?)?;
+
         // Give code that a script compiles at run time the same sandboxed globals as the script.
         lua.set_globals(sandbox.raw_get("eval_globals")?)?;
+
         // Check regularly whether the script was killed. A killed script cannot go on by catching the error with
         // `pcall`: the next instruction raises the error again.
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK), |_, _| {
@@ -132,6 +135,7 @@ impl Engine {
             }
         })?;
         lua.set_memory_limit(interpreter_bytes_max())?;
+
         Ok(Self {
             function_globals: sandbox.raw_get("function_globals")?,
             run: sandbox.raw_get("run")?,
@@ -229,6 +233,7 @@ impl Engine {
             mlua::Error::SyntaxError { message, .. } => format!("Error compiling function: {message}"),
             error => format!("Error compiling function: {error}"),
         })?;
+
         let (outcome, registered) = super::functions::collect_registrations(|| self.load_library.call(chunk));
         match self.classify_outcome(outcome) {
             ScriptOutcome::Returned(_) => Ok(registered),
@@ -266,10 +271,12 @@ impl Engine {
             used = self.lua.used_memory();
             *self.is_broken.get_mut() |= collected.is_err() || used > MEMORY_KEPT_MAX;
         }
+
         if self.is_broken.get() {
             all.bytes.fetch_sub(self.reported_bytes, Ordering::Relaxed);
             return false;
         }
+
         let grown = used as i64 - self.reported_bytes;
         if grown.abs() >= MEMORY_REPORT_THRESHOLD_BYTES || self.reported_bytes == 0 {
             all.bytes.fetch_add(grown, Ordering::Relaxed);

@@ -50,14 +50,17 @@ pub fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), CommandError> 
     if !text.starts_with(b"#!") {
         return Ok((ScriptFlags::NO_SHEBANG, 0));
     }
+
     let Some(end) = memchr::memchr(b'\n', text) else { return Err(CommandError::err("Invalid script shebang")) };
     let line = String::from_utf8_lossy(&text[..end]);
     let mut words = line.split_ascii_whitespace();
+
     let engine = words.next().unwrap_or_default();
     if engine != "#!lua" {
         let name = engine.trim_start_matches("#!");
         return Err(CommandError::err(format_args!("Could not find scripting engine '{name}'")));
     }
+
     let mut flags = ScriptFlags::empty();
     for word in words {
         let Some(names) = word.strip_prefix("flags=") else {
@@ -68,6 +71,7 @@ pub fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), CommandError> 
                 .ok_or_else(|| CommandError::err(format_args!("Unexpected flag in script shebang: {name}")))?;
         }
     }
+
     Ok((flags, end))
 }
 

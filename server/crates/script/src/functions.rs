@@ -63,6 +63,7 @@ pub(crate) fn register(lua: &Lua, args: MultiValue) -> CallbackResult {
     if REGISTERED.with_borrow(Option::is_none) {
         return Err("server.register_function can only be called on FUNCTION LOAD command".into());
     }
+
     let function = match args.len() {
         1 => function_from_named_args(lua, &args[0])?,
         2 => function_from_positional_args(lua, &args)?,
@@ -71,6 +72,7 @@ pub(crate) fn register(lua: &Lua, args: MultiValue) -> CallbackResult {
     if !is_valid_name(&function.name) {
         return Err(format!("Function {NAME_RULE}").into());
     }
+
     REGISTERED.with_borrow_mut(|registered| {
         let registered = registered.get_or_insert_default();
         if registered.iter().any(|other| other.lowercase_name() == function.lowercase_name()) {
@@ -99,10 +101,12 @@ fn function_from_named_args(lua: &Lua, args: &Value) -> Result<RegisteredFunctio
                     (representing named arguments)."
             .into());
     };
+
     let mut name = None;
     let mut description = None;
     let mut callback = None;
     let mut flags = ScriptFlags::empty();
+
     for pair in args.pairs::<Value, Value>() {
         let (key, value) = pair?;
         let key = coerce_to_string(lua, &key)?
@@ -125,6 +129,7 @@ fn function_from_named_args(lua: &Lua, args: &Value) -> Result<RegisteredFunctio
             _ => return Err("unknown argument given to server.register_function".into()),
         }
     }
+
     Ok(RegisteredFunction {
         name: name.ok_or("server.register_function must get a function name argument")?,
         description,
@@ -192,6 +197,7 @@ impl Library {
         if registered.is_empty() {
             return Err(CommandError::err("No functions registered"));
         }
+
         let functions = registered.into_iter().map(|function| FunctionInfo {
             name: function.name.into(),
             description: function.description.map(Into::into),
@@ -213,10 +219,12 @@ fn parse_library_shebang(text: &[u8]) -> Result<(String, usize), CommandError> {
     if !text.starts_with(b"#!") {
         return Err(CommandError::err("Missing library metadata"));
     }
+
     let Some(end) = memchr::memchr(b'\n', text) else { return Err(CommandError::err("Invalid library metadata")) };
     let line = String::from_utf8_lossy(&text[2..end]).replace(['"', '\''], "");
     let mut words = line.split(' ').filter(|word| !word.is_empty());
     let engine = if line.starts_with(' ') { "" } else { words.next().unwrap_or_default() };
+
     let mut name = None;
     for word in words {
         match word.split_once('=') {
@@ -227,6 +235,7 @@ fn parse_library_shebang(text: &[u8]) -> Result<(String, usize), CommandError> {
             _ => return Err(CommandError::err(format_args!("Invalid metadata value given: {word}"))),
         }
     }
+
     let name = name.ok_or_else(|| CommandError::err("Library name was not given"))?;
     if !is_valid_name(&name) {
         return Err(CommandError::err(format_args!("Library {NAME_RULE}")));
@@ -343,10 +352,12 @@ impl Libraries {
         let mut current = self.current.lock();
         let mut changed = LibrarySet::clone(&current);
         let result = change(&mut changed)?;
+
         for library in current.libraries() {
             let stays = changed.by_name.get(&library.name).is_some_and(|other| Arc::ptr_eq(other, library));
             library.is_known.store(stays, Ordering::Relaxed);
         }
+
         *current = Arc::new(changed);
         self.bump_version();
         Ok(result)

@@ -65,31 +65,37 @@ pub(crate) type SharedOptions = Rc<RefCell<Options>>;
 /// Creates the `cjson` table with its functions.
 pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table> {
     let library = lua.create_table()?;
+
     let of_encode = options.clone();
     let encode = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         if args.len() != 1 {
             return Err(Failure::Argument(1, "expected 1 argument".into()));
         }
+
         let mut out = Vec::new();
         Encoder { lua, options: &of_encode.borrow(), budget: Budget::new(lua) }.write(&mut out, &args[0], 0)?;
         return_one(Value::String(lua.create_string(out)?))
     };
     library.raw_set("encode", create_raising_function(lua, encode)?)?;
+
     let of_decode = options.clone();
     let decode = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         if args.len() != 1 {
             return Err(Failure::Argument(1, "expected 1 argument".into()));
         }
+
         let text = string_arg(lua, &args, 0)?;
         let text = text.as_bytes();
         if text.len() >= 2 && text[..2].contains(&0) {
             return Err("JSON parser does not support UTF-16 or UTF-32".into());
         }
+
         let options = of_decode.borrow().clone();
         let mut decoder = Decoder { lua, options, text: &text, at: 0, budget: Budget::new(lua), failure: None };
         return_one(without_memory_limit(lua, || decoder.parse_document())?)
     };
     library.raw_set("decode", create_raising_function(lua, decode)?)?;
+
     library.raw_set(
         "new",
         create_raising_function(lua, |lua, _| {
@@ -99,6 +105,7 @@ pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table>
     library.raw_set("null", Value::NULL)?;
     library.raw_set("_NAME", "cjson")?;
     library.raw_set("_VERSION", "2.1.0")?;
+
     add_option_functions(lua, &library, options)?;
     Ok(library)
 }
@@ -136,6 +143,7 @@ fn add_option_functions(lua: &Lua, library: &Table, options: &SharedOptions) -> 
             ])
         }),
     ];
+
     for (name, args_max, change) in changes {
         let options = options.clone();
         let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
@@ -240,6 +248,7 @@ impl Encoder<'_> {
             }
             items += 1;
         }
+
         let options = self.options;
         if options.sparse_ratio > 0 && max > options.sparse_ratio.saturating_mul(items) && max > options.sparse_safe {
             if !options.sparse_converts {
@@ -254,6 +263,7 @@ impl Encoder<'_> {
         if depth > self.options.encode_depth_max.min(DEPTH_MAX) {
             return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
         }
+
         if let Some(len) = self.array_len(table)? {
             for index in 1..=len {
                 out.push(if index == 1 { b'[' } else { b',' });
@@ -262,6 +272,7 @@ impl Encoder<'_> {
             out.push(b']');
             return Ok(());
         }
+
         out.push(b'{');
         let begins_at = out.len();
         for pair in table.pairs::<Value, Value>() {
@@ -269,6 +280,7 @@ impl Encoder<'_> {
             if out.len() > begins_at {
                 out.push(b',');
             }
+
             let key = match key {
                 Value::String(_) | Value::Integer(_) | Value::Number(_) => self.lua.coerce_string(key)?,
                 key => {
@@ -280,6 +292,7 @@ impl Encoder<'_> {
             out.push(b':');
             self.write(out, &value, depth)?;
         }
+
         out.push(b'}');
         Ok(())
     }
@@ -383,9 +396,11 @@ impl Decoder<'_> {
         while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
+
         let begins_at = self.at;
         // As in C, a zero byte ends the text.
         let Some(&byte @ 1..) = self.text.get(self.at) else { return (Token::End, begins_at) };
+
         let simple = match byte {
             b'{' => Some(Token::ObjectBegin),
             b'}' => Some(Token::ObjectEnd),
@@ -399,6 +414,7 @@ impl Decoder<'_> {
             self.at += 1;
             return (token, begins_at);
         }
+
         let words = [(&b"true"[..], Token::Boolean(true)), (b"false", Token::Boolean(false)), (b"null", Token::Null)];
         for (word, token) in words {
             if self.text[self.at..].starts_with(word) {
@@ -406,6 +422,7 @@ impl Decoder<'_> {
                 return (token, begins_at);
             }
         }
+
         let token = match byte {
             b'"' => self.string(),
             b'-' | b'0'..=b'9' | b'+' | b'i' | b'I' | b'n' | b'N' => self.number(),
@@ -419,6 +436,7 @@ impl Decoder<'_> {
         let rest = &self.text[self.at..];
         let len = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte)).count();
         let text = std::str::from_utf8(&rest[..len]).unwrap_or_default();
+
         let is_plain = text.bytes().all(|byte| b"0123456789+-.eE".contains(&byte));
         let is_json = is_plain && !text.starts_with(['+', '.']);
         let digits = text.trim_start_matches('-');
@@ -427,6 +445,7 @@ impl Decoder<'_> {
         {
             return self.error_token("invalid number");
         }
+
         let value = match is_plain {
             true => text.parse().ok(),
             false => rondache_common::number::parse_f64(text.as_bytes())
@@ -448,11 +467,13 @@ impl Decoder<'_> {
     fn string(&mut self) -> Token {
         let mut out = Vec::new();
         self.at += 1;
+
         loop {
             let rest = &self.text[self.at..];
             let plain = memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
             out.extend_from_slice(&rest[..plain]);
             self.at += plain;
+
             match rest.get(plain) {
                 Some(b'"') => {
                     self.at += 1;
@@ -461,6 +482,7 @@ impl Decoder<'_> {
                 Some(b'\\') => {}
                 _ => return self.error_token("unexpected end of string"),
             }
+
             let escaped = match rest.get(plain + 1) {
                 Some(b'u') => match self.decode_unicode_escape(&mut out) {
                     true => continue,
@@ -485,6 +507,7 @@ impl Decoder<'_> {
             let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;
             u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
         };
+
         let Some(first) = unit(self.at) else { return false };
         let (code, len) = match first {
             0xd800..0xdc00 => match unit(self.at + 6) {
@@ -494,6 +517,7 @@ impl Decoder<'_> {
             _ => (first, 6),
         };
         let Some(character) = char::from_u32(code) else { return false };
+
         out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         self.at += len;
         true
@@ -521,16 +545,20 @@ impl Decoder<'_> {
         if matches!(token.0, Token::ObjectEnd) {
             return Ok(Value::Table(table));
         }
+
         loop {
             let Token::Text(key) = &token.0 else { return Err(self.unexpected("object key string", &token)) };
             let key = self.lua.create_string(key)?;
+
             let colon = self.next();
             if !matches!(colon.0, Token::Colon) {
                 return Err(self.unexpected("colon", &colon));
             }
+
             let first = self.next();
             let value = self.value(first, depth)?;
             table.raw_set(key, value)?;
+
             match self.next() {
                 (Token::ObjectEnd, _) => return Ok(Value::Table(table)),
                 (Token::Comma, _) => token = self.next(),
@@ -545,6 +573,7 @@ impl Decoder<'_> {
         if matches!(token.0, Token::ArrayEnd) {
             return Ok(Value::Table(table));
         }
+
         for index in 1.. {
             let value = self.value(token, depth)?;
             table.raw_set(index, value)?;

@@ -23,17 +23,20 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("pack", create_raising_function(lua, pack)?)?;
     library.raw_set("unpack", create_raising_function(lua, |lua, args| unpack(lua, &args, 0, 0))?)?;
+
     let unpack_one = |lua: &Lua, args: MultiValue| -> CallbackResult {
         let offset = optional_number_arg(lua, &args, 1)?.unwrap_or(0.0) as i64;
         unpack(lua, &args, 1, offset)
     };
     library.raw_set("unpack_one", create_raising_function(lua, unpack_one)?)?;
+
     let unpack_limit = |lua: &Lua, args: MultiValue| -> CallbackResult {
         let limit = number_arg(lua, &args, 1)? as i64;
         let offset = optional_number_arg(lua, &args, 2)?.unwrap_or(0.0) as i64;
         unpack(lua, &args, limit, offset)
     };
     library.raw_set("unpack_limit", create_raising_function(lua, unpack_limit)?)?;
+
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     Ok(library)
@@ -122,6 +125,7 @@ fn write_table(out: &mut Vec<u8>, budget: &mut Budget<'_>, table: &Table, depth:
         }
         count += 1;
     }
+
     if is_array && max == count as f64 {
         match count {
             0..16 => out.push(0x90 | count as u8),
@@ -129,6 +133,7 @@ fn write_table(out: &mut Vec<u8>, budget: &mut Budget<'_>, table: &Table, depth:
         }
         return (1..=count).try_for_each(|index| write(out, budget, &table.raw_get(index)?, depth));
     }
+
     match count {
         0..16 => out.push(0x80 | count as u8),
         _ => write_len(out, [None, Some(0xde), Some(0xdf)], count),
@@ -147,6 +152,7 @@ fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> CallbackResu
     let text = string_arg(lua, args, 0)?;
     let text = text.as_bytes();
     let len = text.len();
+
     if offset < 0 || limit < 0 {
         return Err(format!("Invalid request to unpack with offset of {offset} and limit of {len}.").into());
     }
@@ -154,6 +160,7 @@ fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> CallbackResu
     if start > len {
         return Err(format!("Start offset {offset} greater than input length {len}.").into());
     }
+
     let mut reader = Reader { lua, rest: &text[start..], budget: Budget::new(lua) };
     let mut values = Vec::new();
     let limit = (limit != 0 || offset != 0).then_some(limit as usize);
@@ -166,6 +173,7 @@ fn unpack(lua: &Lua, args: &MultiValue, limit: i64, offset: i64) -> CallbackResu
         }
         Ok(())
     })?;
+
     if limit.is_some() {
         let goes_on_at = if reader.rest.is_empty() { -1 } else { (len - reader.rest.len()) as i64 };
         values.insert(0, Value::Integer(goes_on_at));
@@ -228,6 +236,7 @@ impl Reader<'_> {
         if depth > DECODE_DEPTH_MAX {
             return Err(MALFORMED.into());
         }
+
         let [kind] = self.read_bytes()?;
         let integer = |value: i64| Ok(Value::Integer(value));
         match kind {

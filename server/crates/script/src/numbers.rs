@@ -18,14 +18,17 @@ pub(crate) fn format_like_printf_g(value: f64, precision: usize) -> String {
         }
         .to_owned();
     }
+
     let precision = precision.max(1);
     let scientific = format!("{value:.*e}", precision - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
+
     let trimmed = |digits: &str| match digits.contains('.') {
         true => digits.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => digits.to_owned(),
     };
+
     if (-4..precision as i32).contains(&exponent) {
         return trimmed(&format!("{value:.*}", (precision as i32 - 1 - exponent) as usize));
     }
@@ -46,6 +49,7 @@ type UnaryBitOp = fn(i32) -> i32;
 /// The library `bit`: operations on 32-bit integers.
 pub(crate) fn bit_library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
+
     let folds: [(&str, BinaryBitOp); 3] = [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, fold) in folds {
         let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
@@ -57,6 +61,7 @@ pub(crate) fn bit_library(lua: &Lua) -> mlua::Result<Table> {
         };
         library.raw_set(name, create_raising_function(lua, run)?)?;
     }
+
     let shifts: [(&str, Shift); 5] = [
         ("lshift", |bits, by| bits << by),
         ("rshift", |bits, by| (bits as u32 >> by) as i32),
@@ -72,6 +77,7 @@ pub(crate) fn bit_library(lua: &Lua) -> mlua::Result<Table> {
         };
         library.raw_set(name, create_raising_function(lua, run)?)?;
     }
+
     let singles: [(&str, UnaryBitOp); 3] = [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", i32::swap_bytes)];
     for (name, change) in singles {
         let run = move |lua: &Lua, args: MultiValue| -> CallbackResult {
@@ -79,6 +85,7 @@ pub(crate) fn bit_library(lua: &Lua) -> mlua::Result<Table> {
         };
         library.raw_set(name, create_raising_function(lua, run)?)?;
     }
+
     library.raw_set("tohex", create_raising_function(lua, tohex)?)?;
     Ok(library)
 }
@@ -107,6 +114,7 @@ fn next_random_fraction(seeded: &SeededRngState) -> f64 {
 pub(crate) fn add_random_functions(lua: &Lua, host: &Table, seeded: &SeededRngState) -> mlua::Result<()> {
     let of_random = seeded.clone();
     let of_seed = seeded.clone();
+
     let random = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         let share = next_random_fraction(&of_random);
         let whole = |index| number_arg(lua, &args, index).map(f64::trunc);
@@ -122,6 +130,7 @@ pub(crate) fn add_random_functions(lua: &Lua, host: &Table, seeded: &SeededRngSt
         return_one(Value::Number((share * (to - from + 1.0)).floor() + from))
     };
     host.raw_set("random", create_raising_function(lua, random)?)?;
+
     let seed = move |lua: &Lua, args: MultiValue| -> CallbackResult {
         let seed = number_arg(lua, &args, 0)? as i64 as u32;
         of_seed.set(Some(u64::from(seed) << 16 | 0x330e));

@@ -88,6 +88,7 @@ impl<'f> Format<'f> {
                 }
                 _ => return Err(Failure::Argument(1, format!("invalid format option '{}'", option as char))),
             };
+
             let alignment = if matches!(option, b'c' | b's' | b'x') { 1 } else { len.min(self.alignment) };
             // Compute the padding with a mask, as Redis's `struct` library does. A modulo would give another result for
             // an alignment that is no power of two, such as 3.
@@ -110,9 +111,11 @@ fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
     let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
+
     let mut out = Vec::new();
     let mut next = 1;
     let mut budget = Budget::new(lua);
+
     while let Some(field) = format.next(out.len())? {
         budget.check_limits(out.len() + field.padding)?;
         out.resize(out.len() + field.padding, 0);
@@ -120,6 +123,7 @@ fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
             out.push(0);
             continue;
         }
+
         match field.option {
             b's' | b'c' => {
                 let text = string_arg(lua, &args, next)?;
@@ -150,6 +154,7 @@ fn pack(lua: &Lua, args: MultiValue) -> CallbackResult {
         }
         next += 1;
     }
+
     return_one(Value::String(lua.create_string(out)?))
 }
 
@@ -158,6 +163,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> CallbackResult {
     let format = string_arg(lua, &args, 0)?;
     let format = format.as_bytes();
     let mut format = Format::new(&format);
+
     let data = string_arg(lua, &args, 1)?;
     let data = data.as_bytes();
     let from = optional_number_arg(lua, &args, 2)?.unwrap_or(1.0);
@@ -168,11 +174,13 @@ fn unpack(lua: &Lua, args: MultiValue) -> CallbackResult {
     if at > data.len() {
         return Err(short());
     }
+
     let mut values = Vec::new();
     while let Some(field) = format.next(at)? {
         if values.len() == RESULTS_MAX {
             return Err("stack overflow (too many results)".into());
         }
+
         at = at.saturating_add(field.padding);
         let len = match field.option {
             b'c' if field.len == 0 => {
@@ -184,6 +192,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> CallbackResult {
         };
         let bytes = data.get(at..).and_then(|rest| rest.get(..len)).ok_or_else(short)?;
         at += len;
+
         match field.option {
             b'x' => {}
             b'c' => values.push(Value::String(lua.create_string(bytes)?)),
@@ -196,6 +205,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> CallbackResult {
             option => values.push(decode_number(option, &format.apply_endianness(bytes.to_vec()))),
         }
     }
+
     values.push(Value::Integer(at as i64 + 1));
     Ok(MultiValue::from_vec(values))
 }
@@ -207,10 +217,12 @@ fn decode_number(option: u8, bytes: &[u8]) -> Value {
         (b'd', bytes) => return Value::Number(f64::from_le_bytes(bytes.try_into().unwrap_or_default())),
         _ => {}
     }
+
     let low = &bytes[..bytes.len().min(8)];
     let mut word = [0; 8];
     word[..low.len()].copy_from_slice(low);
     let bits = u64::from_le_bytes(word);
+
     if option.is_ascii_uppercase() {
         return i64::try_from(bits).map_or(Value::Number(bits as f64), Value::Integer);
     }

@@ -184,6 +184,7 @@ impl ScriptCache {
             script.is_loaded.fetch_or(loaded, Relaxed);
             return script.clone();
         }
+
         if !loaded {
             self.evict_lru_if_full(&mut scripts, usize::MAX);
         }
@@ -199,6 +200,7 @@ impl ScriptCache {
             was_called_by_digest: AtomicBool::new(false),
             used_at: AtomicU64::new(self.newest.fetch_add(1, Relaxed) + 1),
         });
+
         self.len.fetch_add(text.len() as u64, Relaxed);
         scripts.insert(digest, script.clone());
         script

@@ -433,11 +433,13 @@ pub fn three_nodes() -> ClusterStatus {
         Addrs { client: at(0), redirect: at(1000), replica: at(3000), bus: at(10_000), admin: at(2000), tls: None }
     };
     let identity = |id| Identity { generation: 1, id: rondache_protocol::bus::identity::NodeId(id) };
+
     let mut status = ClusterStatus::standalone(&identity(1), "a".to_owned(), addrs(7001), "test".to_owned());
     for (id, name, port) in [(2, "b", 7002), (3, "c", 7003)] {
         let other = ClusterStatus::standalone(&identity(id), name.to_owned(), addrs(port), String::new());
         status.members.extend(other.members);
     }
+
     status.is_clustered = true;
     status.ranges = SlotRange::group_slots_by_holders(|slot| {
         let owner = slot / 5462;

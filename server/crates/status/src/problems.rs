@@ -81,6 +81,7 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
             "its log says what it has found at its seeds",
         )];
     }
+
     if let Some(trouble) = status.unhealthy_reason() {
         problems.push(match status.has_majority {
             true => Problem {
@@ -90,11 +91,13 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
             false => problem(trouble, "start the dead members again, or repair the network"),
         });
     }
+
     let known = || status.known_members().map(|(_, member)| member);
     if known().count() > 1 && known().filter(|member| member.weight > 0).count() <= status.replicas {
         let what = format!("too few members have a weight for replicas {}", status.replicas);
         problems.push(problem(what, "add a node, or lower replicas"));
     }
+
     let replicas_max = known().filter(|member| !member.state.is_gone() && member.weight > 0).count().saturating_sub(1);
     if status.write_acks > replicas_max {
         problems.push(Problem {
@@ -105,6 +108,7 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
                 .then(|| AdvisedCommand::call("CONFIG SET write-acks", &replicas_max.to_string(), "")),
         });
     }
+
     for member @ MemberStatus { state, lag_ms, .. } in known() {
         let name = status.unique_name(member);
         if *state == MemberState::Dead {
@@ -123,6 +127,7 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
             problems.push(problem(format!("replicas are {} s behind {name}", lag_ms / 1000), remedy));
         }
     }
+
     let clocks = status.members.iter().filter_map(|member| Some((member.clock_skew_ms?, &member.name)));
     if let (Some((slow_ms, slow)), Some((fast_ms, fast))) = (clocks.clone().min(), clocks.max())
         && fast_ms.abs_diff(slow_ms) > CLOCK_SKEW_MS_MAX
@@ -131,12 +136,14 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
         problems
             .push(problem(what, "keys expire early or late by that much after a failover: run NTP on all machines"));
     }
+
     let limits = || status.members.iter().filter_map(|member| Some((member.memory_bytes_max?, member.name.as_str())));
     let unlimited: Vec<&str> = limits().filter(|(bytes, _)| *bytes == 0).map(|(_, name)| name).collect();
     if !unlimited.is_empty() && unlimited.len() < limits().count() {
         let what = format!("some members have a maxmemory, but not {}", unlimited.join(", "));
         problems.push(problem(what, "set it on all members, so that their shares of the keys follow it"));
     }
+
     if let Some(bytes) = status.headroom_bytes.filter(|bytes| *bytes < 0 && !status.evicts) {
         let what = format!("the other members lack {} to replace the fullest one", human_size(bytes.unsigned_abs()));
         problems.push(problem(
@@ -144,6 +151,7 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
             "a failover would refuse writes, or leave slots without replicas: add a node, or memory",
         ));
     }
+
     problems
 }
 
@@ -165,10 +173,12 @@ mod tests {
     fn statuses_show_clocks_lag_and_memory() {
         let mut status = three_nodes();
         assert_eq!(diagnose_cluster(&status), []);
+
         for (member, (skew_ms, limit)) in status.members.iter_mut().zip([(0, 0), (-900, 100), (900, 100)]) {
             (member.clock_skew_ms, member.memory_bytes_max) = (Some(skew_ms), Some(limit));
         }
         (status.members[0].lag_ms, status.headroom_bytes) = (Some(9_000), Some(-1024));
+
         assert_eq!(
             Vec::from_iter(diagnose_cluster(&status).into_iter().map(|problem| problem.what)),
             [

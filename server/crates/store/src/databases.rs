@@ -165,12 +165,14 @@ impl Keyspace<'_> {
         let compaction = &self.store().compaction;
         let mut wakes = std::mem::take(&mut self.effects.wakes);
         let mut ready = Vec::new();
+
         // A whole (single-slot) database needs no special flush effect. Its one shard stays locked during the command,
         // so the flush is replicated like any other command. That also keeps it in order within a transaction.
         let is_whole = db.is_some_and(|db| self.store().database(db).whole_slot().is_some());
         let limits = self.store().changes();
         let at_ms = self.change_time_ms();
         let is_listed = self.records_effects();
+
         self.for_each_shard_of_db(db, |shard_index, shard| {
             let slots = mask.retain_owned_in_shard(shard_index, shard);
             if db.is_none() {
@@ -179,6 +181,7 @@ impl Keyspace<'_> {
             if slots.is_empty() {
                 return;
             }
+
             if has_lag || shard.loads.is_some() {
                 shard.loads.get_or_insert_default().note_flush(WrappingTime::from_unix_ms(now_ms));
             }
@@ -192,9 +195,11 @@ impl Keyspace<'_> {
                     .filter(|key| slots.has_key(shard.database(index), key) && has_entry(shard, index, key));
                 ready.extend(dropped.map(|key| (index, key)));
             }
+
             let before = dropped.len;
             shard.drop_slots(slots, db, &mut dropped);
             evictor.note_keys_removed(shard_index, dropped.len - before);
+
             let only = db.and_then(|db| shard.database(db).whole_slot());
             for slot in slots.indexes().map(|index| (index * SHARDS + shard_index) as u16) {
                 if is_listed && only.is_none_or(|only| only == slot) {
@@ -206,10 +211,12 @@ impl Keyspace<'_> {
                     );
                 }
             }
+
             if !is_whole {
                 append_flush(shard, (shard_index, slots), db, now_ms, &mut wakes);
             }
         });
+
         self.store().sampler.note_flush(db);
         self.store().snapshot.holds_flushed.fetch_or(dropped.len > 0, Relaxed);
         self.effects.wakes = wakes;
@@ -227,16 +234,19 @@ impl Keyspace<'_> {
         if a == b {
             return;
         }
+
         self.hold_all();
         self.store().snapshot.abort();
         let now_ms = self.now_ms();
         [a, b].into_iter().for_each(|db| self.store().invalidated.add(db, b"", now_ms));
+
         self.notify_watchers_and_waiters([a, b], has_entry);
         if self.store().database(a) == self.store().database(b) {
             self.for_each_shard(|_, shard| shard.swap_dbs(a, b));
         } else {
             self.swap_keys(a, b);
         }
+
         let rules = self.options.rules;
         self.notify_watchers_and_waiters([a, b], |shard, db, key| has_unexpired_key(shard, db, key, rules, now_ms));
         self.counts.changes += 1;
@@ -271,6 +281,7 @@ impl Keyspace<'_> {
                 }
             });
         }
+
         for (mut content, to) in taken {
             content.table.drain(|entry| {
                 let shard = store.key(to, entry.as_ref().key()).shard();
@@ -366,6 +377,7 @@ mod tests {
         let store = Store::new(1);
         let mut ks = keyspace(&store);
         put(&mut ks, 0, "there");
+
         let there = WatchFlag::default();
         let missing = WatchFlag::default();
         for (name, flag) in [("there", &there), ("missing", &missing)] {
@@ -374,6 +386,7 @@ mod tests {
                 shard.watchers.get_or_insert_default().insert((0, name.as_bytes().into()), vec![flag.clone()]);
             });
         }
+
         drop(ks.flush(None, &mut SlotMask::all()));
         assert_eq!((there.is_raised(), missing.is_raised()), (true, false));
     }

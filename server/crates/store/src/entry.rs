@@ -227,6 +227,7 @@ impl EntryBox {
         let has_same_shape = view.shape() == shape;
         let place = payload_offset(flags);
         let key_len = view.key().len();
+
         let bytes = match flags & KIND_MASK {
             KIND_EMBEDDED if has_same_shape => {
                 let bytes = form.finish(old_len);
@@ -266,6 +267,7 @@ impl EntryBox {
             }
             _ => form.finish(0),
         };
+
         Some(Self::with_metadata_of(self.as_ref(), Payload::Bytes(bytes)).with_shape(shape))
     }
 
@@ -298,14 +300,17 @@ impl EntryBox {
                 (KIND_SHARED, size_of::<Arc<Dictionary>>(), form.len())
             }
         };
+
         let flags = kind | layout_flags(key, deadline_ms);
         let long_key = flags & LONG_KEY != 0;
         let size = round_up(payload_offset(flags) + payload_len + key.len() + value_len);
+
         // SAFETY: the block of `size` bytes is allocated with alignment 8 and every write below stays within the sum
         // that `size` was computed from; offsets of wide fields are multiples of 8.
         unsafe {
             let block = allocate(size);
             let base = block.as_ptr();
+
             base.cast::<u32>().write(flags | (access & ACCESS_MAX) << ACCESS_SHIFT);
             let short_key_len = if long_key { 0 } else { key.len() as u8 };
             base.add(4).write(short_key_len);
@@ -317,6 +322,7 @@ impl EntryBox {
             if long_key {
                 base.add(payload_offset(flags) - 8).cast::<u64>().write(key.len() as u64);
             }
+
             let payload_place = base.add(payload_offset(flags));
             let key_place = payload_place.add(payload_len);
             ptr::copy_nonoverlapping(key.as_ptr(), key_place, key.len());
@@ -408,6 +414,7 @@ impl EntryBox {
             }
             _ => return false,
         }
+
         let place = payload_offset(view.flags());
         let embedded_len = view.embedded_len();
         let start = place + size_of::<ValueTail>() + view.key().len();
@@ -417,9 +424,11 @@ impl EntryBox {
             let base = self.0.as_ptr();
             (std::slice::from_raw_parts_mut(base.add(start), embedded_len), &mut *base.add(place).cast::<ValueTail>())
         };
+
         if bytes.len() != embedded_len + rest.len() {
             return false;
         }
+
         let (begin, end) = bytes.split_at(embedded_len);
         embedded.copy_from_slice(begin);
         rest.copy_from_slice(end);
@@ -436,10 +445,12 @@ impl EntryBox {
         if len == view.embedded_len() {
             return true;
         }
+
         let fixed = payload_offset(view.flags()) + view.key().len();
         if round_up(fixed + len) != round_up(fixed + view.embedded_len()) {
             return false;
         }
+
         let grown_from = view.embedded_len().min(len);
         // SAFETY: the class, and so the block, is large enough; the length field is ours alone under `&mut self`.
         // Grown bytes are zeroed, because the unused bytes after a value were never written.
@@ -471,6 +482,7 @@ impl EntryBox {
         let marks = view.marks();
         let key = key.unwrap_or(view.key());
         let shape = view.shape();
+
         let built = match view.stored_representation() {
             Value::String(StringRef::Whole(bytes)) if is_raw => {
                 Self::new_unsplit(key, Payload::Bytes(bytes), deadline_ms, access)
@@ -493,6 +505,7 @@ impl EntryBox {
                 Self::build(&key, payload, None, deadline_ms, access)
             }
         };
+
         if is_raw {
             built.as_ref().mark_raw();
         }
@@ -504,11 +517,13 @@ impl EntryBox {
         if let Value::Flat(flat) = self.as_ref().value() {
             return OwnedValue::Object(flat.to_object());
         }
+
         let kind = self.as_ref().kind();
         if kind != KIND_SHARED && kind != KIND_OBJECT {
             let bytes = self.as_ref().value().as_bytes().unwrap_or_default();
             return OwnedValue::String(Arc::new(LongString::copy_from_slice(&bytes)));
         }
+
         let this = ManuallyDrop::new(self);
         let view = this.as_ref();
         // SAFETY: the kind gives the payload's type. The payload is moved out once, and the block is freed without
@@ -529,6 +544,7 @@ impl EntryBox {
         let kind = self.as_ref().kind();
         let size = self.as_ref().block_size();
         let place = payload_offset(self.as_ref().flags());
+
         if kind == KIND_SPLIT {
             // SAFETY: the kind says that a `ValueTail` is at the payload offset, and `self` is owned.
             let rest = unsafe { &mut *self.0.as_ptr().add(place).cast::<ValueTail>() };
@@ -540,6 +556,7 @@ impl EntryBox {
             let shared = unsafe { &mut *self.0.as_ptr().add(place).cast::<SharedString>() };
             Arc::get_mut(shared).into_iter().for_each(|string| string.relocate_last_piece_if(&mut must_move));
         }
+
         let moves = must_move(self.0.as_ptr(), size);
         // Also reallocate the collection if the entry moves. Their blocks were mostly allocated together, so the
         // collection's pages are probably as sparse as the entry's.
@@ -552,9 +569,11 @@ impl EntryBox {
         {
             *object = object.clone();
         }
+
         if !moves {
             return self;
         }
+
         let old = self.into_raw();
         // SAFETY: both blocks have `size` bytes. The copy moves the payload, so the old block is freed without being
         // dropped.
@@ -583,6 +602,7 @@ impl Drop for EntryBox {
         let view = self.as_ref();
         let size = view.block_size();
         let place = payload_offset(view.flags());
+
         // SAFETY: the flags give the payload's type. The payload is dropped once, then the block is freed with the size
         // it was allocated with (a function of its lengths).
         unsafe {
@@ -1074,6 +1094,7 @@ mod tests {
                 let data = key_len + len;
                 assert!(view.memory_usage() <= data + data / 20 + 48, "{} for {key_len} + {len}", view.memory_usage());
                 assert_eq!(view.value().as_bytes().as_deref(), Some(value));
+
                 if matches!(view.value(), Value::String(StringRef::Split(..))) {
                     let other = bytes[1..=len].to_vec();
                     assert!(entry.overwrite(&other) && !entry.overwrite(&other[1..]));

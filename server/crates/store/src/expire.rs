@@ -81,9 +81,11 @@ impl Sweeper {
             self.is_trimming = ks.now_ms().abs_diff(self.trimmed_ms) >= TRIM_INTERVAL_MS;
             self.trimmed_ms = if self.is_trimming { ks.now_ms() } else { self.trimmed_ms };
         }
+
         // Skip a locked shard, so that a long command does not delay the sweep of the other shards.
         let mut swept = if ks.try_hold_shard(self.shard) { self.sweep_shard(ks) } else { SweepResult::default() };
         ks.release();
+
         self.chunks += 1;
         if !swept.has_more || self.chunks == CHUNKS_PER_SHARD_VISIT_MAX {
             self.chunks = 0;
@@ -140,6 +142,7 @@ impl Sweeper {
         let (due, due_lens) = &mut self.due;
         due.clear();
         due_lens.clear();
+
         let owned = ks.shard(self.shard).owned_slots();
         let rules = ks.options.rules;
         let lookahead_ms = ks.sweep_lookahead_ms();
@@ -148,6 +151,7 @@ impl Sweeper {
         if !database.needs_key_sweep(now_ms, lookahead_ms) {
             return;
         }
+
         // A new sweep resets `deadline_min_ms`, which then covers only the deadlines that commands set meanwhile. The
         // sweep finds the earliest of the other deadlines, and merges it in when it ends.
         let mut sweep = database.sweep.take().unwrap_or_else(|| ExpirySweepProgress {
@@ -165,6 +169,7 @@ impl Sweeper {
                 if !owned.has_key(database.database, entry.key()) {
                     return;
                 }
+
                 let has_expired = entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
                 match if has_expired { removal_time_ms(rules, db, entry) } else { entry.deadline_ms() } {
                     Some(deadline_ms) if deadline_ms <= now_ms => {
@@ -193,6 +198,7 @@ impl Sweeper {
                 }
             });
         }
+
         let mut rest = due.as_slice();
         for len in due_lens.iter() {
             let (bytes, behind) = rest.split_at(*len);
@@ -204,6 +210,7 @@ impl Sweeper {
             }
         }
         swept.expired += due_lens.len();
+
         let database = ks.shard_mut(self.shard).db_mut(db);
         match next {
             Some(position) => {
@@ -230,12 +237,14 @@ impl Sweeper {
             noted.min_ms = u64::MAX;
             return;
         }
+
         let later = (now_ms + 1, Arc::default());
         let due = noted.by_time.range(..&later).map(|(_, key)| key).filter(|key| owned.has_key(database, key));
         let due: Vec<Arc<[u8]>> = due.take(HASHES_PER_CHUNK_MAX).cloned().collect();
         if due.len() < HASHES_PER_CHUNK_MAX {
             noted.min_ms = noted.by_time.range(later..).next().map_or(u64::MAX, |(deadline_ms, _)| *deadline_ms);
         }
+
         for bytes in due {
             swept.visited += 1;
             let key = ks.key(&bytes);
@@ -258,6 +267,7 @@ impl Keyspace<'_> {
         let Some(place) = self.locate_for_write(key) else { return 0 };
         let object = self.db_mut(key).table.entry_mut(place).into_object_mut();
         let Some(Object::Hash(hash)) = object else { return 0 };
+
         let fields = take(hash);
         if let Some(deadline_ms) = hash.earliest_deadline() {
             self.note_field_deadline(key, deadline_ms);
@@ -265,11 +275,13 @@ impl Keyspace<'_> {
         if fields.is_empty() {
             return 0;
         }
+
         self.counts.expired_fields += fields.len() as u64;
         let mut effect: Vec<&[u8]> = vec![b"HDEL", key.bytes];
         effect.extend(fields.iter().map(|field| field.as_bytes()));
         self.record_background_effect(key, &effect);
         self.notify_change(key, EventClass::HASH, "hexpired");
+
         let is_empty = self.peek(key).is_some_and(|entry| match entry.value() {
             super::entry::Value::Object(object) => Hash::from_object(object).is_some_and(CollectionType::is_empty),
             _ => false,
@@ -279,6 +291,7 @@ impl Keyspace<'_> {
             self.record_background_effect(key, &[b"DEL", key.bytes]);
             self.notify_change(key, EventClass::GENERIC, "del");
         }
+
         fields.len()
     }
 }
@@ -324,14 +337,18 @@ mod tests {
             put(&mut ks, &format!("{{tag}}{index}"), 2000 + index % 2);
             put(&mut ks, &format!("key{index}"), 2000 + index % 2);
         }
+
         let mut sweeper = Sweeper::default();
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0));
+
         ks.command_context.now_ms = 2000;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks), (0, 0), "the bounds are exact again");
+
         ks.command_context.now_ms = 2001;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 5000);
         assert!(ks.is_empty());
+
         let shard = ks.key(b"{tag}").shard();
         assert_eq!(ks.with_shard(shard, |shard| shard.db(0).unwrap().table.bucket_count()), 1);
     }
@@ -357,19 +374,23 @@ mod tests {
         let store = Store::new(3);
         let mut ks = keyspace(&store, 1000);
         let key = ks.key(b"h");
+
         let mut hash = Hash::default();
         let limits = EncodingLimits::default();
         for (field, deadline_ms) in [(b"a", 1500), (b"b", 1600)] {
             hash.insert(field, b"v", 1000, &limits);
             hash.set_deadline(field, deadline_ms, 1000);
         }
+
         ks.hold_shard(key.shard());
         ks.put_object(&key, hash.into_object(), Ttl::Clear);
         ks.release();
+
         let mut sweeper = Sweeper::default();
         ks.command_context.now_ms = 1500;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert_eq!(ks.len(), 1);
+
         ks.command_context.now_ms = 1600;
         assert_eq!(sweep_all_shards(&mut sweeper, &mut ks).1, 1);
         assert!(ks.is_empty());

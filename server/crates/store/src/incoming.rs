@@ -92,6 +92,7 @@ impl IncomingString {
                 room += len;
             }
         }
+
         if room == self.missing {
             room += behind.len();
             // SAFETY: `MaybeUninit<u8>` has the layout of `u8`, and the kernel writes only initialised bytes to the
@@ -99,8 +100,10 @@ impl IncomingString {
             let behind = unsafe { &mut *(ptr::from_mut(behind) as *mut [MaybeUninit<u8>]) };
             slices.push(MaybeUninitSlice::new(behind));
         }
+
         let (received, _) = socket.recv_vectored(&mut slices)?;
         drop(slices);
+
         let mut left = received.min(self.missing);
         self.missing -= left;
         for piece in self.string.pieces_mut() {
@@ -110,6 +113,7 @@ impl IncomingString {
             unsafe { piece.set_len(piece.len() + len) };
             left -= len;
         }
+
         Ok((received, received == room))
     }
 }
@@ -129,12 +133,14 @@ mod tests {
             let mut behind = [0; 16];
             let mut sent = 777;
             let mut behind_len = 0;
+
             while sent < len {
                 let end = len.min(sent + 50_000);
                 client.write_all(&bytes[sent..end]).unwrap();
                 if end == len {
                     client.write_all(b"\r\n").unwrap();
                 }
+
                 let mut due = end - sent + if end == len { 2 } else { 0 };
                 sent = end;
                 while due > 0 {
@@ -144,6 +150,7 @@ mod tests {
                     due -= received;
                 }
             }
+
             assert_eq!((incoming.missing_len(), behind_len, &behind[..2]), (0, 2, &b"\r\n"[..]));
             let string = incoming.finish();
             assert_eq!(string.pieces().collect::<Vec<_>>().concat(), bytes);

@@ -163,9 +163,11 @@ impl Store {
         if guards.iter().any(|shard| shard.len() > 0) {
             return false;
         }
+
         self.seed.store(seed, Ordering::Relaxed);
         self.whole.store(whole.bits(), Ordering::Relaxed);
         guards.iter_mut().for_each(|shard| shard.reseed(seed, whole, &mut replaced));
+
         // Unlock before freeing the old tables: lock-free prefetches may read them until unlocking has published the
         // new tables' addresses.
         drop(guards);

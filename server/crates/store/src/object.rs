@@ -126,6 +126,7 @@ pub(crate) fn encode_collection_piece<T>(
     mut put: impl FnMut(&mut Vec<u8>, T),
 ) -> usize {
     const PIECE_BYTES: usize = 32 * 1024;
+
     let end = out.len() + PIECE_BYTES;
     let mut count = 0;
     while out.len() < end

@@ -117,16 +117,19 @@ impl Keyspace<'_> {
         let mut at = from;
         let mut is_stopped = false;
         let mut budget = ScanBudget { entries: count, buckets: count.saturating_mul(10).max(2 * SHARDS) };
+
         while at.slot < SLOTS && budget.entries > 0 && budget.buckets > 0 && !is_stopped {
             let slot = at.slot;
             let shard = usize::from(at.slot) % SHARDS;
             let after = SlotCursor { slot: slot + 1, position: 0 };
+
             let is_held = self.holds(shard);
             // Hold the lock across the ownership check and the scan. A slot that moved away in between would look
             // empty.
             if !is_held {
                 self.hold_shard(shard);
             }
+
             let locked = self.shard(shard);
             let own = if foreign == OnForeignSlot::Stop { locked.owned_slots() } else { locked.served_slots() };
             if !own.has(slot) || !wanted(slot) {
@@ -141,10 +144,12 @@ impl Keyspace<'_> {
                 let next = self.scan_chunk(from, ShardSlots::single(slot), &mut budget, &mut visit);
                 at = if next.shard == shard { SlotCursor { slot, position: next.position } } else { after };
             }
+
             if !is_held {
                 self.release();
             }
         }
+
         at.pack()
     }
 
@@ -185,6 +190,7 @@ impl Keyspace<'_> {
         if !is_held {
             self.hold_shard(at.shard);
         }
+
         let mut next = Some(at.position);
         // Charge one bucket up front, so that empty shards also use up the budget.
         budget.buckets = budget.buckets.saturating_sub(1);
@@ -212,10 +218,12 @@ impl Keyspace<'_> {
             }
             _ => next = None,
         }
+
         self.expire_keys(&due);
         if !is_held {
             self.release();
         }
+
         match next {
             Some(position) => ShardCursor { shard: at.shard, position },
             None => ShardCursor { shard: at.shard + 1, position: 0 },
@@ -239,12 +247,14 @@ impl Keyspace<'_> {
         /// After this many tries the keyspace is scanned instead, because it is nearly empty, or nearly all keys have
         /// expired.
         const RANDOM_PICKS_MAX: usize = 64;
+
         let shards = self.shards_of(self.command_context.db);
         for _ in 0..RANDOM_PICKS_MAX {
             if let Some(key) = self.random_key_in_shard(rng.usize(shards.clone()), rng.u64(..)) {
                 return Some(key);
             }
         }
+
         let first = rng.usize(shards.clone());
         for shard in (first..shards.end).chain(shards.start..first) {
             let mut found = None;
@@ -266,6 +276,7 @@ impl Keyspace<'_> {
         if !is_held {
             self.hold_shard(shard);
         }
+
         let served = self.shard(shard).served_slots();
         let drawn = self.shard(shard).db(self.command_context.db).and_then(|db| {
             let entry = db.table.entry(db.table.random_location(random)?);
@@ -274,6 +285,7 @@ impl Keyspace<'_> {
             }
             Some((entry.key().to_vec(), self.has_expired(entry)))
         });
+
         let key = match drawn {
             Some((key, true)) => {
                 self.expire_keys(&[key.into()]);
@@ -282,6 +294,7 @@ impl Keyspace<'_> {
             Some((key, false)) => Some(key),
             None => None,
         };
+
         if !is_held {
             self.release();
         }
@@ -337,6 +350,7 @@ mod tests {
             let store = Store::new(seed);
             let mut ks = keyspace(&store);
             stays.iter().for_each(|&index| put(&mut ks, &key_name(index), Ttl::Clear));
+
             let mut seen = BTreeSet::new();
             let mut cursor = 0;
             let mut steps = steps.iter().cycle();
@@ -348,10 +362,12 @@ mod tests {
                 if cursor == 0 {
                     break;
                 }
+
                 for &(comes, index) in changes {
                     if comes { put(&mut ks, &key_name(index), Ttl::Clear) } else { delete(&mut ks, &key_name(index)) }
                 }
             }
+
             for index in stays {
                 prop_assert!(seen.contains(key_name(index).as_bytes()), "{} is missing", key_name(index));
             }
@@ -363,6 +379,7 @@ mod tests {
         let store = Store::new(7);
         let mut ks = keyspace(&store);
         (0..2000).for_each(|index| put(&mut ks, &key_name(index), Ttl::Clear));
+
         let mut seen = Vec::new();
         let mut cursor = 0;
         loop {
@@ -371,6 +388,7 @@ mod tests {
                 break;
             }
         }
+
         assert_eq!(seen.len(), 2000);
         assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), 2000);
     }

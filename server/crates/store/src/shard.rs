@@ -123,10 +123,12 @@ impl Db {
         {
             self.note_field_deadline(key, field_deadline_ms);
         }
+
         let hash = self.table.hash(key);
         let slot = self.database.slot_of(key);
         self.track_deadline_change(None, deadline_ms);
         *self.slot_key_count_mut(slot) += 1;
+
         let shard = usize::from(slot) % super::SHARDS;
         let meta = if evictor.is_on() { evictor.admit(shard, hash, deadline_ms.is_some()) } else { 0 };
         self.table.insert(hash, entry, meta);
@@ -148,6 +150,7 @@ impl Db {
             Box::new(FieldDeadlines { by_key: BTreeMap::new(), by_time: BTreeSet::new(), min_ms: u64::MAX })
         });
         noted.min_ms = noted.min_ms.min(deadline_ms);
+
         let key = match noted.by_key.get_key_value(key) {
             Some((_, earliest_ms)) if *earliest_ms <= deadline_ms => return,
             Some((key, earliest_ms)) => {

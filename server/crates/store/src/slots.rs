@@ -147,12 +147,15 @@ mod tests {
             ks.put_string(&key, b"v", ttl);
             ks.release();
         }
+
         let slot = slot_of(b"a");
         assert_eq!(ks.count_keys_in_slot(slot), ks.len(), "an expired key counts as it does for DBSIZE");
         assert_eq!([0, 1, 2, 3].map(|count_max| ks.keys_in_slot(slot, count_max).len()), [0, 1, 2, 2]);
+
         // Another slot of the same shard.
         let neighbour = (usize::from(slot) + SHARDS) % usize::from(SLOTS);
         assert_eq!(ks.count_keys_in_slot(neighbour as u16), 0);
+
         let counts = ks.count_keys_by_slot();
         assert_eq!((counts[usize::from(slot)], counts.iter().sum::<u32>()), (3, 3));
     }

@@ -80,6 +80,7 @@ impl<'a> StringRef<'a> {
         if let Self::Compressed(_) = self {
             return Cow::Owned(self.joined()[range].to_vec());
         }
+
         let mut part = Cow::Borrowed(&[][..]);
         let mut from = 0;
         for piece in self.pieces() {

@@ -137,10 +137,12 @@ mod tests {
         waiters.enqueue(1, b"k", Waiter { ticket: 7, turn: 1, takes: false });
         assert!(waiters.has_consuming_waiters(0, b"k") && !waiters.has_consuming_waiters(1, b"k"));
         assert_eq!(waiters.queued_tickets(0, b"k"), [5, 3, 9]);
+
         waiters.remove_waiter(0, b"k", 3);
         waiters.remove_waiter(0, b"k", 4);
         assert_eq!(waiters.queued_tickets(0, b"k"), [5, 9]);
         assert!(waiters.has_waiters(1, b"k") && !waiters.has_waiters(2, b"k"));
+
         [5, 9].into_iter().for_each(|ticket| waiters.remove_waiter(0, b"k", ticket));
         waiters.remove_waiter(1, b"k", 7);
         assert!(waiters.is_empty());

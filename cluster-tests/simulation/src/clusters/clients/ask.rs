@@ -150,6 +150,7 @@ impl ClientRequest {
         let slot = random_slot(random, slots);
         let count = random.usize(BATCH_LEN_RANGE);
         let some = |random: &mut fastrand::Rng| random.choose_multiple(0..slots, count);
+
         let ask = match random.u8(..20) {
             0..=2 => Self::GetSome(some(random)),
             3..=5 => Self::SetSome(some(random), value()),
@@ -351,5 +352,6 @@ pub(in crate::clusters) fn hash_tag_of(slot: u16) -> &'static str {
         }
         tags.into_iter().flatten().collect()
     });
+
     &tags[usize::from(slot)]
 }

@@ -108,6 +108,7 @@ impl History {
         let slot = random_slot(random, options.slots);
         let queues = random.usize(1..3);
         let queues = random.choose_multiple(QUEUE_SLOTS, queues);
+
         match role {
             Role::Consumer => vec![ClientRequest::Pop(queues)],
             Role::Caching => {
@@ -207,6 +208,7 @@ impl History {
             Some(error) => Err(String::from_utf8_lossy(error).into_owned()),
             None => Ok(ask.actions_from_reply(reply)),
         };
+
         if self.cut_off.contains(&call.host) {
             let called_ms = call.called_ms;
             let told_ms = now.ms;
@@ -218,6 +220,7 @@ impl History {
                 outcome: outcome.clone(),
             });
         }
+
         match outcome {
             Ok(actions) => {
                 let is_late = ask.is_write() && self.was_sent_to_absent_node(call);
@@ -237,6 +240,7 @@ impl History {
                     }
                     _ => {}
                 }
+
                 let is_stale = self.cut_off.contains(&call.host) && !ask.is_write();
                 for (subject, action) in actions.into_iter().filter(|_| !is_stale) {
                     self.record_operation(call, subject, action, Some(now));
@@ -246,10 +250,12 @@ impl History {
                 if error.starts_with("UNKNOWN") {
                     self.record_unknown_outcome(call, ask);
                 }
+
                 let reply = format!("{ask:?}: {}", error.trim_end());
                 if is_trace_enabled() {
                     eprintln!("a client of host {}, from {} ms on, was answered {reply}", call.host, call.called_ms);
                 }
+
                 let is_refusal = error.contains("TRYAGAIN This node was paused") || error.starts_with("EXECABORT");
                 let is_for_late_write = is_refusal && ask.is_write() && self.may_count_as_late(call);
                 self.errors.push(SeenError { host: call.host, called_ms: call.called_ms, reply, is_for_late_write });
@@ -320,10 +326,12 @@ impl History {
             let is_old = |write: &Operation| {
                 write.returned.is_some_and(|at| faults.was_replicated_before_faults(at.as_millis() as u64))
             };
+
             if promise == Guarantee::Linearizable && faults.may_isolate_replica_with_owner(options) {
                 let unknown = operations.iter().find(|write| write.returned.is_none());
                 operations.extend(unknown.map(|write| Operation { action: Action::DeleteUnseen, ..*write }));
             }
+
             let is_right = match promise {
                 Guarantee::Linearizable => self.is_linearizable(options, subject, &operations, last),
                 Guarantee::OldKeysStay
@@ -343,10 +351,12 @@ impl History {
                 operations.iter().for_each(|operation| eprintln!("{operation:?}"));
                 return Err(format!("{promise:?} does not hold for {subject:?}, which is {value:?} now"));
             }
+
             let action = value.map_or(Action::DeleteUnseen, Action::Write);
             let first = Operation { client: 0, action, called: Duration::ZERO, returned: Some(Duration::ZERO) };
             next.insert(subject, vec![first]);
         }
+
         self.queues.check(left, promise == Guarantee::Linearizable)?;
         // Accept a cached value whose key may have just been evicted: its invalidation may still be on its way.
         let is_evicted = |subject: CheckedKey| options.lacks_memory && read(subject).is_none();
@@ -354,6 +364,7 @@ impl History {
         if let Some((subject, cached)) = wrong.find(|(subject, _)| !is_evicted(*subject)) {
             return Err(format!("a client has cached {cached:?} for {subject:?}, which is {:?}", read(*subject)));
         }
+
         (self.operations, self.ended) = (next, BTreeMap::from([(0, Duration::ZERO)]));
         self.absences.clear();
         self.queues = Queues { pushed: left.iter().copied().collect(), ..Queues::default() };
@@ -375,6 +386,7 @@ impl History {
             Action::Read(_) => Operation { called: operation.called.saturating_sub(stale), ..*operation },
             _ => *operation,
         };
+
         let slot = options.actual_slot_of_tag(subject.slot);
         let kept =
             operations.iter().filter(|operation| !self.read_may_be_undone_by_failover(slot, operation, operations));
@@ -396,6 +408,7 @@ impl History {
             Action::Delete(_) | Action::DeleteUnseen => found.is_none(),
             Action::Read(_) => false,
         };
+
         let failovers = self.failovers.get(&slot).map_or(&[][..], Vec::as_slice);
         let next_failover = |since: Duration| failovers.iter().copied().find(|at| *at >= since);
         // `told_at` is the last moment at which a failover may undo a write: when the client got the reply. For a write
@@ -410,6 +423,7 @@ impl History {
                 operations.iter().filter(|write| write.called <= seen.min(at) && has_made_it(write.action));
             made_it.any(|write| told_at(write) >= at)
         };
+
         // Check two failovers: the first after the read was sent, and the first after its reply. They differ if a
         // pipeline or a frozen node has delayed the reply beyond a failover.
         [read.called, seen].into_iter().filter_map(next_failover).any(undoes)
@@ -432,6 +446,7 @@ fn is_current_value(
             && write.returned.is_some_and(is_safe)
     };
     let latest = operations.iter().filter(counts).map(|write| write.called).max().unwrap_or_default();
+
     let is_source = |write: &&Operation| match write.action {
         Action::Write(written) => written / VALUE_STEP == value / VALUE_STEP,
         Action::Increment(_) | Action::IncrementUnseen => value < VALUE_STEP,

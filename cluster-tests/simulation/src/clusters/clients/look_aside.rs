@@ -77,6 +77,7 @@ impl Application for LookAside {
             }
             None => return None,
         };
+
         Some(Call { client, role, asks: vec![ask], host, called_ms: now.ms })
     }
 
@@ -85,9 +86,11 @@ impl Application for LookAside {
         let reply = &parse_replies(replies)[0];
         let slot = ask.slots()[0];
         let row = self.rows.entry(slot).or_default();
+
         let told = || format!("{ask:?} at host {}, from {} to {} ms: {reply:?}", call.host, call.called_ms, now.ms);
         assert!(reply.as_error().is_none(), "{}", told());
         assert!(ask.is_write() || now.ms - call.called_ms <= self.read_ms_max, "too late: {}", told());
+
         match reply {
             Value::Null => {
                 row.loads += 1;

@@ -243,6 +243,7 @@ impl Client {
     ) {
         let Some(mut connection) = self.connection.take() else { return };
         assert_eq!(connection.node_identity, node.identity, "clients of a life end with it");
+
         let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms });
         self.state = match state {
             State::Idle { until_ms } if now.ms < until_ms => State::Idle { until_ms },
@@ -294,6 +295,7 @@ impl Client {
                 }
             }
         };
+
         self.connection = Some(connection);
     }
 
@@ -309,6 +311,7 @@ impl Client {
         if !node.node.cluster.guard.may_run_requests(clock::boot_ms()) {
             return State::Held(call);
         }
+
         let mut out = Vec::new();
         let mut parser = RequestParser::new(RequestLimits::default());
         let mut entry = EntryNode::new(&node.node, &mut connection.session, &mut node.worker);
@@ -318,6 +321,7 @@ impl Client {
         if let BatchEnd::Blocked(blocked) = end {
             return State::Blocked(call, blocked, now.ms);
         }
+
         match remote {
             None => {
                 application.take_replies(&call, &out, now);
@@ -345,6 +349,7 @@ impl Client {
         let mut entry = EntryNode::new(&node.node, &mut connection.session, &mut node.worker);
         let progress = entry.make_progress(key, now.instant);
         let blocked_locally = entry.blocked_locally;
+
         match progress {
             Progress::Waiting => State::Waiting(call, key),
             Progress::Yield => unreachable!("simulated requests take no time"),
@@ -355,6 +360,7 @@ impl Client {
                 let mut out = Vec::new();
                 remote.assemble_replies(&mut out);
                 node.worker.links.recycle_batch(remote);
+
                 if let Some(blocked) = blocked_locally {
                     return State::Blocked(call, blocked, now.ms);
                 }

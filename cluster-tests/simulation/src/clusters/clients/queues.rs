@@ -30,6 +30,7 @@ impl Queues {
                 return Err(format!("the element {element} was delivered before, or its push was refused"));
             }
         }
+
         let lost: Vec<&i64> = self.pushed.iter().filter(|element| !seen.contains(element)).collect();
         match is_exact && lost.len() > self.maybe_popped {
             true => Err(format!("the elements {lost:?} are lost; {} pops have no known outcome", self.maybe_popped)),

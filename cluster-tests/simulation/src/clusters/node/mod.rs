@@ -171,6 +171,7 @@ impl SimNode {
             versions: options.versions,
             ..ClusterSettings::default()
         };
+
         let fixed = rules::Options { wait_ms: Some(500), lease_ms: Some(3000), ..rules::Options::default() };
         let rule = options.is_shielded.then(|| (Box::default(), fixed));
         let shield = Rules::new(rule, &Rules::default());
@@ -184,6 +185,7 @@ impl SimNode {
                 .set(&mut settings, "Ex")
                 .expect("a valid value");
         }
+
         let path = saved::file_name(BUS_PORT);
         let mut file = ClusterFile { before: SavedCluster::read(&path).expect("a whole file"), path };
         let last_run_files = LastRunFiles::find(&settings, Some(&mut file)).expect("there is no dump.rdb");
@@ -194,6 +196,7 @@ impl SimNode {
             dir_id: options.has_dir.then(|| fastrand::u64(..)),
             members: Vec::new(),
         });
+
         let node = Node::new(settings);
         let worker_beat_ms = Arc::new(AtomicU64::new(clock::boot_ms()));
         node.progress.register_worker(Arc::default(), worker_beat_ms.clone());
@@ -205,6 +208,7 @@ impl SimNode {
                 node.store.with_slot_control(slot, |control| _ = control.follow_new_owner(1, false, 0))
             });
         }
+
         let addr = |port| SocketAddr::new(bus_addr(host).ip(), port);
         let me = MemberInfo {
             identity,
@@ -224,6 +228,7 @@ impl SimNode {
             protocol: options.versions,
             ..info(0, 0)
         };
+
         let tuning = GossipSettings { forget_after: options.forget_after, ..GossipSettings::default() };
         Self {
             identity,
@@ -337,6 +342,7 @@ impl SimNode {
             Gossip::Control { to, message } => OutgoingMessage::Control(to, Control::Members(message)),
             Gossip::Probe(of) => OutgoingMessage::Probe(of),
         }));
+
         let view = self.membership.view();
         if self.is_coordinating() && !Arc::ptr_eq(&view, &self.view) {
             self.view = view.clone();
@@ -404,6 +410,7 @@ impl SimNode {
             self.membership.tick(now.ms);
             self.apply_gossip_outputs();
         }
+
         if self.node.shutdown.is_cancelled() || self.is_leaving && !self.is_joined {
             self.ends_ms = Some(now.ms);
         }
@@ -411,6 +418,7 @@ impl SimNode {
         if age_ms.is_multiple_of(pause_ms) && (self.was_member || !self.is_joined) {
             self.outbox.push(OutgoingMessage::Join(Box::new(self.membership.me().clone())));
         }
+
         let is_round = age_ms.is_multiple_of(IDLE_ROUND_MS);
         if is_round {
             self.node.activity.begin_round();
@@ -421,11 +429,13 @@ impl SimNode {
         if !self.is_coordinating() {
             return;
         }
+
         if has_ticks && age_ms.is_multiple_of(TICK.as_millis() as u64) {
             self.coordination.tick();
         }
         self.coordination.send_catalog(self.node.cluster.catalog.take_outgoing());
         self.jobs.extract_if(.., |(done_ms, _)| now.ms >= *done_ms).for_each(|(_, job)| job());
+
         if age_ms.is_multiple_of(JOIN_PAUSE_MS) {
             // Probe all members regularly. Real nodes detect a dead process when their control links try to reconnect.
             self.outbox.extend(self.other_live_members().into_iter().map(OutgoingMessage::Probe));
@@ -433,6 +443,7 @@ impl SimNode {
             // it off.
             self.node.store.set_evicting(self.lacks_memory, Scope::All);
         }
+
         if has_ticks {
             self.mover.maintain(self.slots, clock::boot_ms(), clock::unix_ms());
         }
@@ -450,6 +461,7 @@ impl SimNode {
             }
             self.coordination.on_storage_event(event);
         }
+
         for output in self.coordination.finish_input_batch() {
             match output {
                 Output::Send(_, message)
@@ -466,6 +478,7 @@ impl SimNode {
                 }
             }
         }
+
         self.apply_gossip_outputs();
     }
 
@@ -571,6 +584,7 @@ impl SimNode {
                 .expect("members make sense");
             return Some(out);
         }
+
         let peer = *self.forwards.dialled.get(&wire)?;
         let node = &self.node;
         let links = &mut self.worker.links;
@@ -609,6 +623,7 @@ impl SimNode {
                 ended.push(*wire);
             }
         }
+
         let cx = Context::from_waker(Waker::noop());
         for (wire, serving) in &self.forwards.serving {
             let mut late = Vec::new();

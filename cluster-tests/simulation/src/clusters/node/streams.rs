@@ -83,6 +83,7 @@ impl SimNode {
         if let Some(applier) = self.streams.applying.get_mut(&wire) {
             let mut acks = Vec::new();
             applier.apply(bytes, &mut acks).expect("members make sense");
+
             // All simulated nodes share one allocator and cannot measure their memory, so they request evictions at
             // random.
             if self.lacks_memory && fastrand::u8(..16) == 0 {
@@ -95,9 +96,11 @@ impl SimNode {
                     },
                 );
             }
+
             put_ack(&mut acks, &Ack::Applied { position: applier.applied_position() });
             return Some(acks);
         }
+
         let feeding = self.streams.feeding.iter_mut().find(|feeding| feeding.wire == Some(wire))?;
         if feeding.has_resumed {
             self.replication.on_acks(&feeding.outgoing, bytes).expect("members make sense");
@@ -128,6 +131,7 @@ impl SimNode {
                     ended.push(wire);
                     break;
                 }
+
                 let mut frames = Vec::new();
                 feeding.outgoing.take_frames(&mut frames, WRITE_LEN_MAX);
                 out.extend(frames.iter().map(|frame| (wire, frame.bytes.clone())));

@@ -44,12 +44,14 @@ impl World {
     /// Ends a node's process, and breaks its connections to nodes and clients. Its disk loses what was not synced.
     pub(super) fn end_node_process(&mut self, host: usize) {
         let Some(node) = self.hosts[host].node.take() else { return };
+
         self.hosts[host].inbox.clear();
         self.hosts[host].frozen_until_ms = 0;
         self.history.end_absence(host, self.now_ms);
         self.faults.ends += 1;
         self.ledger.note_node_end(&node);
         self.hosts[host].disk.lose_power();
+
         if self.faults.faulty.contains(&host) {
             self.faults.killed.insert(node.identity);
             self.faults.killed_ms = self.now_ms;
@@ -58,6 +60,7 @@ impl World {
             // guarantees.
             self.faults.faulty.insert(host);
         }
+
         self.end_wires_of(&node.identity);
         let now = self.now();
         for client in self.clients.iter_mut().filter(|client| client.host() == Some(host)) {
@@ -283,6 +286,7 @@ impl World {
             self.faults.mark_faulty(0..self.hosts.len(), self.now_ms);
             self.faults.has_cut = true;
         }
+
         self.network.loss = self.random.u8(..=loss_max);
         self.network.disorder = self.random.u8(..50);
         for from in 0..self.hosts.len() {
@@ -305,6 +309,7 @@ impl World {
         }
         self.faults.is_cut_in_halves = false;
         self.cut_off_retired_hosts();
+
         // Bytes that are queued on a thin link have their times of arrival already, so let them be sent anew.
         let thin = std::mem::take(&mut self.wires.stream_bytes_per_s);
         self.wires.streams_from(|host| thin.contains_key(&host)).into_iter().for_each(|wire| self.break_wire(wire));

@@ -121,6 +121,7 @@ impl World {
         if found.len() < self.hosts.len() {
             found.push(SeedProbeResult::Refusal);
         }
+
         if node.is_joined || !node.founding.should_start_cluster(me.identity, &found) {
             return;
         }
@@ -198,9 +199,11 @@ impl World {
         if !node.view.is_alive(&from) {
             return self.break_wire(wire);
         }
+
         let (dialler, node_identity) = dialled.ends[0];
         let at_ms = self.now_ms + self.network.delay_ms(&mut self.random, (host, dialler));
         self.schedule_input(at_ms, dialler, Some(node_identity), NodeInput::Wire(wire, WireEvent::Opened));
+
         match used_for {
             WirePurpose::Forward => node.accept_link(dialler, wire),
             WirePurpose::Stream(stream, session) => {
@@ -228,6 +231,7 @@ impl World {
         let place = self.host_by_node[&to];
         let via = self.relay_for(from, place);
         let wire = self.wires.dial(&mut self.random, [(from, me), (place, to)], via, used_for);
+
         if via.is_some() || self.network.is_connected_both_ways(from, place) {
             let head_start_ms = if via.is_some() { RELAY_FALLBACK_DELAY_MS } else { 0 };
             let lossy = self.lossy.as_ref().filter(|lossy| lossy.is_between((from, place)));
@@ -236,6 +240,7 @@ impl World {
                 self.now_ms + head_start_ms + handshake_ms + self.network.delay_ms(&mut self.random, (from, place));
             self.schedule_input(at_ms, place, Some(to), NodeInput::Wire(wire, WireEvent::Accept(used_for, me)));
         }
+
         self.schedule_input(self.now_ms + DIAL_DEADLINE_MS, from, Some(me), NodeInput::Wire(wire, WireEvent::TimedOut));
         wire
     }

@@ -87,12 +87,14 @@ impl World {
         if number.is_none() && value_at(node, &item).is_none() || is_code && node.is_leaving {
             return;
         }
+
         change_at(node, &item, number);
         let change = Change { value: value_at(node, &item), at_ms: self.now_ms, node: Some(node.identity) };
         let reached = (0..self.hosts.len()).filter(|to| *to != host && self.network.is_connected_both_ways(host, *to));
         for to in reached.filter(|_| is_code) {
             self.node_with_catalog(to).into_iter().for_each(|node| change_at(node, &item, number));
         }
+
         self.add_to_trace(&(host, &item, number));
         self.operator.changes.entry(item).or_default().push(change);
     }
@@ -118,15 +120,18 @@ impl World {
             digests.iter().any(|digest| *digest != digests[0])
         };
         self.run_in_rounds_while(CONVERGENCE_TIMEOUT_MS, differ);
+
         let skews_ms = || self.hosts.iter().flat_map(|host| &host.skews_ms).map(|(_, skew_ms)| *skew_ms);
         let skew_ms = skews_ms().max().unwrap_or(0).abs_diff(skews_ms().min().unwrap_or(0));
         // Allow extra skew after `churn_catalog`: each of its changes advances the catalog's clock by 1 ms, while
         // virtual time stands still.
         let skew_ms = skew_ms + if self.operator.has_dropped_tombstones { 2 * CHURNED_ITEMS } else { 0 };
+
         // The simulation does not save the catalog, so it is lost if all nodes that have it end.
         let may_be_lost = !self.faults.killed.is_empty() && self.faults.faulty.len() == self.hosts.len()
             || self.options.has_dir && self.faults.ends >= self.faults.nodes;
         let have_differed = differ(self);
+
         for (item, changes) in std::mem::take(&mut self.operator.changes) {
             let mut values: Vec<Option<String>> = self.nodes().map(|(_, node)| value_at(node, &item)).collect();
             let is_safe = |change: &&Change| change.node.is_none_or(|node| !self.faults.killed.contains(&node));
@@ -135,6 +140,7 @@ impl World {
             let is_explained = changes.iter().any(is_cause)
                 || values[0].is_none() && (latest_ms == 0 || self.operator.has_dropped_tombstones)
                 || may_be_lost;
+
             let is_applied = |(_, node): (usize, &SimNode)| match (item.0, node.node.settings.load()) {
                 (Kind::Rule, settings) => settings.shield.by_exact_prefix(item.1.as_bytes()).is_some(),
                 (Kind::User, settings) => settings.users.get(&item.1).is_some(),
@@ -143,6 +149,7 @@ impl World {
             if have_differed || !is_explained || !self.nodes().all(is_applied) {
                 self.fail(&format!("the nodes have {values:?} for {item:?} after {changes:?}"));
             }
+
             let first = Change { value: values.swap_remove(0), at_ms: self.now_ms, node: None };
             self.operator.changes.insert(item, vec![first]);
         }
@@ -159,6 +166,7 @@ impl World {
                 [has_rule, settings.users.get("extra").is_some(), has_delay] != [world.options.configures_extras; 3]
             })
         };
+
         self.run_in_rounds_while(CONVERGENCE_TIMEOUT_MS, differ);
         if differ(self) {
             self.fail("the cluster does not follow the configuration of its members");

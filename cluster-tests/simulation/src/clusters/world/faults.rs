@@ -139,6 +139,7 @@ impl Faults {
     pub(in crate::clusters) fn may_have_lost_write(&self, slot: u16, write_ms: RangeInclusive<u64>) -> bool {
         let spans = self.killed.iter().filter_map(|node| self.executed.get(node)).flatten();
         let mut spans = spans.filter(|(slots, _)| slots >> slot & 1 == 1).map(|(_, span)| span);
+
         let may_be_unsent =
             self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
         let is_in_last_second = self.blocked_ms.is_some_and(|since_ms| *write_ms.start() <= since_ms + LAST_SECOND_MS);
@@ -149,6 +150,7 @@ impl Faults {
             || is_in_last_second
             || self.killed.len() > 1
             || self.may_promote_replica_missing_write(*write_ms.end());
+
         let overlaps = |span: &RangeInclusive<u64>| span.start() <= write_ms.end() && write_ms.start() <= span.end();
         is_unknown && !self.was_replicated_before_faults(*write_ms.end()) && spans.any(overlaps)
     }

@@ -91,6 +91,7 @@ impl World {
                 .collect(),
             ..CanaryKeys::default()
         };
+
         for number in 0..if self.options.write_acks == 0 { KEYS } else { 0 } {
             let slot = if number % 4 == 0 { 0 } else { self.random.u16(..self.options.slots) };
             let name = format!("{}{}-{number}", hash_tag_of(slot), self.now_ms);
@@ -137,12 +138,14 @@ impl World {
                     .is_none()
         });
         self.ledger.missed = missed;
+
         if self.ledger.keys.is_empty()
             || !self.are_clients_on
             || self.random.u64(..MEAN_COMMAND_INTERVAL_MS / STEP_MS) > 0
         {
             return;
         }
+
         // The last third of the keys is never changed, so that lost keys can be detected.
         let at = self.random.usize(..=self.ledger.keys.len() * 2 / 3);
         let line = INVALIDATING_COMMANDS[self.random.usize(..INVALIDATING_COMMANDS.len())];
@@ -151,10 +154,12 @@ impl World {
         self.random.shuffle(&mut hosts);
         let key = &self.ledger.keys[at];
         let node = hosts.into_iter().find_map(|host| self.node_if_serving(host, key.slot));
+
         // `run_now` does not wait for replicas, so it must not run where a client's write would.
         let is_acknowledged =
             |node: &&SimNode| node.coordinator().may_write() && !node.node.cluster.awaited.has_lagging_replica();
         let Some(node) = node.filter(|node| key.outdated.is_none() && is_acknowledged(node)) else { return };
+
         if node.run_now(DB, &line.replace(" K", &format!(" {}", key.name))).as_error().is_none() {
             self.add_to_trace(&(node.identity, line, key.name.clone()));
             self.ledger.keys[at].outdated = Some((line, self.now_ms));
@@ -171,6 +176,7 @@ impl World {
         let may_be_silent = self.options.lacks_memory || self.faults.ends > 1 || self.ledger.has_lost_report;
         let may_be_lost = self.faults.expected_guarantee(&self.options) == Guarantee::NoOutdatedValue
             && (is_reported || may_be_silent);
+
         let mut undone_ms: BTreeMap<u16, Vec<u64>> = BTreeMap::new();
         for key in &self.ledger.keys {
             if let Some((_, at_ms)) = key.outdated.filter(|_| key.has_old_value_at(self.owner(key.slot))) {
@@ -183,6 +189,7 @@ impl World {
                 self.fail(&format!("{key:?} is lost; reported: {is_reported}"));
             }
         }
+
         for (slot, times_ms) in undone_ms.iter().filter(|_| !self.faults.has_cut && self.faults.killed.len() == 1) {
             if times_ms.iter().any(|one| times_ms.iter().any(|other| other + LOST_WRITES_SPAN_MS_MAX < *one)) {
                 self.fail(&format!("slot {slot} has lost the writes of {times_ms:?}"));

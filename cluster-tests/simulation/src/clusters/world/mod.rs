@@ -409,12 +409,14 @@ impl World {
         simulated::set(Some(Times { unix_ms: BEGAN_UNIX_MS + self.now_ms, boot_ms: BEGAN_BOOT_MS + self.now_ms }));
         simulated::wake_sleepers();
         self.runtime.block_on(tokio::task::yield_now());
+
         let handle = self.runtime.handle().clone();
         let _in_runtime = handle.enter();
         while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now_ms) {
             let event = entry.remove();
             self.deliver_to_inbox(event);
         }
+
         for host in 0..self.hosts.len() {
             if let Some((stop_ms, run_ms)) = self.hosts[host].stop_and_run_ms
                 && self.now_ms >= self.hosts[host].frozen_until_ms + run_ms
@@ -429,6 +431,7 @@ impl World {
                 self.hosts[host].node.iter_mut().for_each(|node| node.beat(now));
             }
         }
+
         self.resume_or_break_stalled_wires();
         self.run_impatient_clients();
         self.reconnect_idle_clients();
@@ -439,6 +442,7 @@ impl World {
         {
             self.change_catalog();
         }
+
         self.probe_and_outdate_canary_keys();
         self.check_step_invariants();
     }
@@ -468,6 +472,7 @@ impl World {
         if clients_first {
             self.run_clients_of(host, &mut node);
         }
+
         for what in std::mem::take(&mut self.hosts[host].inbox) {
             if self.awaits_worker(&node, &what) {
                 self.hosts[host].inbox.push(what);
@@ -481,6 +486,7 @@ impl World {
         if !clients_first {
             self.run_clients_of(host, &mut node);
         }
+
         if node.blocked_workers != BlockedWorkers::All {
             node.note_links_drained();
             self.dial(host, &mut node);
@@ -488,6 +494,7 @@ impl World {
         }
         node.process_events_and_outputs(now);
         self.flush_outbox(host, &mut node);
+
         let has_ended = node.ends_ms.is_some_and(|ends_ms| now.ms >= ends_ms);
         let saved = (has_ended && self.options.has_dir).then(|| saving::save_at_shutdown(&node.node));
         self.hosts[host].node = Some(node);
@@ -501,6 +508,7 @@ impl World {
         if !node.is_joined || !node.node.cluster.routing.is_clustered() || node.blocked_workers == BlockedWorkers::All {
             return;
         }
+
         let now = self.now();
         let application: &mut dyn Application = if self.options.is_shielded {
             &mut self.look_aside
@@ -514,6 +522,7 @@ impl World {
                 client.make_progress(node, application, now, &mut self.random, &self.options);
             }
         }
+
         let own = self.clients.iter_mut().filter(|client| client.host() == Some(host));
         own.for_each(|client| client.process_invalidations(&mut self.history));
         for timed in std::mem::take(&mut self.history.timed) {
@@ -560,6 +569,7 @@ impl World {
             node.is_some_and(|node| node.is_joined && !node.is_leaving && node.node.cluster.routing.is_clustered())
         };
         let good: Vec<usize> = (0..self.hosts.len()).filter(is_good).collect();
+
         for at in 0..self.clients.len() {
             let client = &self.clients[at];
             if !client.is_idle() || client.host().is_some_and(|host| good.contains(&host)) {
@@ -578,6 +588,7 @@ impl World {
         if is_trace_enabled() && !matches!(what, NodeInput::Datagram(_) | NodeInput::Wire(_, WireEvent::Bytes(_))) {
             eprintln!("{} {host} {what:?}", self.now_ms);
         }
+
         self.trace.update(&self.now_ms.to_le_bytes());
         self.trace.update(&host.to_le_bytes());
         match what {

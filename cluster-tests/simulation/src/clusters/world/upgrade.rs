@@ -20,11 +20,13 @@ impl World {
             }
             self.end_round();
         }
+
         let host = self.random_active_host();
         self.switch_to_host(host);
         self.hosts[host].node.iter().for_each(|node| drop(node.run_in_new_session("CONFIG SET upgrade-delay 1s")));
         self.run(500);
         fault(self);
+
         self.run_while(SETTLE_TIMEOUT_MS, |world| {
             world.cluster_versions().any(|version| version != NEW_PROGRAM_VERSIONS.1)
         });
@@ -32,11 +34,13 @@ impl World {
             self.fail("the version has not risen");
         }
         self.reached.insert(CoveragePoint::VersionRaised);
+
         self.restart_with_program(host, OLD_PROGRAM_VERSIONS);
         self.run(3_000);
         if self.active_hosts().contains(&host) {
             self.fail("a program that is too old has joined");
         }
+
         self.end_node_process(host);
         self.options.versions = NEW_PROGRAM_VERSIONS;
         self.restart(host);

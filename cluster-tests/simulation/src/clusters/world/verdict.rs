@@ -48,6 +48,7 @@ pub(super) struct InvariantState {
 impl World {
     pub(super) fn check_step_invariants(&mut self) {
         (0..self.hosts.len()).for_each(|host| self.check_table_if_changed(host));
+
         // Tolerate UNKNOWN from a node that was frozen: if it lost the slot, it cannot know its writes' outcome.
         // It also refuses the writes that have arrived before its first heartbeat.
         let was_frozen = |error: &SeenError| {
@@ -62,10 +63,12 @@ impl World {
             self.fail(&format!("a client of host {host}, from {called_ms} ms on, was answered: {reply}; {views:?}"));
         }
         self.history.errors.clear();
+
         self.print_changed_slots();
         if self.now_ms.is_multiple_of(COVERAGE_INTERVAL_MS) {
             self.record_coverage();
         }
+
         let served: Vec<SlotBits> = (0..self.hosts.len()).map(|host| self.record_served_slots(host)).collect();
         for slot in 0..self.options.slots {
             self.check_slot_served_by_one_node(slot, &served);
@@ -109,6 +112,7 @@ impl World {
                 (CoveragePoint::MergedRead, node.node.stats.sum(|stats| stats.merged_reads.get())),
             ]
         };
+
         let counts: Vec<(CoveragePoint, u64)> = self.nodes().flat_map(of_node).collect();
         self.reached.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(situation, _)| situation));
     }
@@ -120,6 +124,7 @@ impl World {
         self.run(500);
         self.check_catalog();
         self.check_canary_keys();
+
         let mut history = std::mem::take(&mut self.history);
         let promise = self.faults.expected_guarantee(&self.options);
         let elements =
@@ -129,12 +134,14 @@ impl World {
                 other => panic!("LRANGE was answered {other:?}"),
             };
         let left: Vec<i64> = QUEUE_SLOTS.into_iter().flat_map(elements).collect();
+
         let read = |subject: CheckedKey| {
             number_in_read_reply(&self.owner_of_tag(subject.slot).run_in_new_session(&subject.read_command()))
         };
         if let Err(why) = history.end_round((&self.faults, &self.options), read, &left, self.now()) {
             self.fail(&why);
         }
+
         self.add_to_trace(&("checked", promise));
         self.reached.insert(CoveragePoint::Checked(promise));
         (self.history, self.faults) = (history, Faults::with_node_count(self.nodes().count()));
@@ -165,10 +172,12 @@ impl World {
         if self.checks.table_digests.insert(node.identity, table.digest()) == Some(table.digest()) {
             return;
         }
+
         let mut failed =
             node.view.members.values().filter(|member| !member.may_serve()).map(|member| member.info.lagging);
         self.faults.has_lagging_survivor |=
             self.faults.has_cut && failed.any(|lagging| lagging.with(node.identity.id) == lagging);
+
         for slot in 0..self.options.slots {
             let (Some(owner), epoch) = (table.owner(slot), table.epoch(slot)) else { continue };
             let before = *self.checks.firm.entry((slot, epoch)).or_insert(owner);
@@ -205,6 +214,7 @@ impl World {
             };
             rivals.extend(nodes().filter(is_rival).map(|(_, node)| node.identity));
         }
+
         let disputed_since_ms = self.checks.disputed_since_ms.remove(&slot).unwrap_or(self.now_ms);
         if rivals.len() > 1 {
             self.checks.disputed_since_ms.insert(slot, disputed_since_ms);
@@ -212,10 +222,12 @@ impl World {
         if self.now_ms - disputed_since_ms > TWO_WRITERS_MAX_MS || executors > 1 && self.is_strict {
             self.fail(&format!("slot {slot} is executed by {executors} nodes, among them {rivals:?}"));
         }
+
         if executors > 0 || !self.is_strict {
             self.checks.unserved_since_ms.remove(&slot);
             return;
         }
+
         let since_ms = *self.checks.unserved_since_ms.entry(slot).or_insert(self.now_ms);
         if self.now_ms - since_ms > SLOT_UNSERVED_MAX_MS {
             let rows: Vec<_> = self.nodes().map(|(host, node)| (host, node.coordinator().table().row(slot))).collect();
@@ -235,6 +247,7 @@ impl World {
             identities.sort_unstable_by_key(|identity| identity.id);
             identities
         };
+
         for (host, node) in self.nodes() {
             if !node.is_joined || node.is_leaving || !self.is_running(host) {
                 return Some(format!("host {host} is not there, or has not left: {:?}", node.coordinator().progress()));
@@ -243,6 +256,7 @@ impl World {
             if live != identities {
                 return Some(format!("host {host} sees {live:?} of {identities:?}"));
             }
+
             let table = node.coordinator().table();
             let others = first.coordinator().table();
             if !table.is_complete() || table.digest() != others.digest() {
@@ -254,6 +268,7 @@ impl World {
                 return Some(format!("host {host} has another plan than {:?}", first.identity));
             }
         }
+
         let Some(placement) = first.coordinator().placement() else { return Some("there is no placement".to_owned()) };
         (0..self.options.slots)
             .find_map(|slot| self.slot_unsettled_reason(slot, placement, &first.coordinator().table().row(slot)?))
@@ -265,6 +280,7 @@ impl World {
         if planned != are || planned.len() != (self.options.replicas + 1).min(self.nodes().count()) {
             return Some(format!("slot {slot} is on {are:?}, planned on {planned:?} ({row:?})"));
         }
+
         for (host, node) in self.nodes() {
             self.switch_to_host(host);
             let is_owner = node.identity == row.owner;
@@ -306,16 +322,19 @@ impl World {
             self.run_while(PROBATION_MAX_MS, is_on_probation);
             self.settle(PROBATION_MAX_MS);
         }
+
         self.run_while(LEFTOVER_DATA_MAX_MS, |world| world.find_leftover_slot_data().is_some());
         if let Some((slot, host)) = self.find_leftover_slot_data() {
             let held = self.hosts[host].node.as_ref().map(|node| node.slot_state(slot));
             self.fail(&format!("slot {slot}: host {host} holds something of it and is no replica: {held:?}"));
         }
+
         // Wait until the replicas have acknowledged all effects: owners evict even while no client runs.
         self.run_while(2_000, |world| world.nodes().any(|(_, node)| !node.are_streams_fully_acked()));
         if let Some(why) = self.unsettled_reason() {
             self.fail(&format!("it was settled, and is so no more: {why}"));
         }
+
         for slot in 0..self.options.slots {
             let content = slot_key_digests(&self.owner(slot).node.store, slot);
             for (host, node) in self.nodes() {
@@ -325,6 +344,7 @@ impl World {
                 }
             }
         }
+
         self.check_deadlines();
     }
 
@@ -350,6 +370,7 @@ impl World {
             else {
                 continue;
             };
+
             if let Some(latest_ms) = self.checks.deadlines.get(&(slot, value))
                 && (deadline_ms < 0 || deadline_ms as u64 > *latest_ms)
             {

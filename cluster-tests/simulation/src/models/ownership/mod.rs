@@ -102,6 +102,7 @@ impl Model for Config {
     ) {
         let mut prompt = world.immediate_moves(self);
         let timed = world.timed_moves(self);
+
         if *deviations > 0 {
             let lost = prompt.iter().filter_map(|next| if let Move::Deliver(link) = next { Some(*link) } else { None });
             actions.extend(lost.filter(|(is_control, ..)| *is_control).map(Action::Lose));
@@ -112,9 +113,11 @@ impl Model for Config {
             actions.push(Action::Usual(prompt.remove(0)));
             actions.extend(prompt.into_iter().chain(timed).filter(|_| *deviations > 0).map(Action::Deviate));
         }
+
         for at in world.running().filter(|at| *writes > 0 && world.may_write(self, *at)) {
             actions.extend([Action::Set(at), Action::Delete(at)]);
         }
+
         let is_whole = world.cut | world.frozen == 0;
         actions.extend((!is_whole).then_some(Action::Heal));
         if *faults > 0 && world.running().count() > 1 {
@@ -142,6 +145,7 @@ impl Model for Config {
             Action::Heal => world.heal(self),
         }
         world.faulty |= world.cut | world.frozen;
+
         deviations -= u8::from(matches!(action, Action::Deviate(_) | Action::Lose(_)));
         writes -= u8::from(matches!(action, Action::Set(_) | Action::Delete(_)));
         faults -= u8::from(matches!(action, Action::Crash(_) | Action::Freeze(_) | Action::Leave(_) | Action::Cut(_)));
@@ -170,19 +174,23 @@ impl Config {
         if (world.faulty & !world.crashed).count_ones() == 1 && world.running().any(reads_old) {
             return Some(NO_STALE_VALUE_PROPERTY);
         }
+
         // Also checked in every state: a single crash never leads to two writers, not even for a moment.
         let is_single_crash = world.faulty == world.crashed && world.crashed.count_ones() == 1 && world.leaving == 0;
         if is_single_crash && world.running().filter(|at| world.executes_commands(*at)).count() > 1 {
             return Some(ONE_WRITER_PROPERTY);
         }
+
         if !world.immediate_moves(self).is_empty() {
             return None;
         }
+
         let mut world = world.clone();
         world.run_until_stable(self);
         if world.running().filter(|at| world.has_quorum(*at) && world.nodes[*at].storage.is_serving()).count() > 1 {
             return Some(ONE_WRITER_PROPERTY);
         }
+
         world.heal(self);
         world.run_until_stable(self);
         if world.crashed != 0 {
@@ -193,11 +201,13 @@ impl Config {
         if !world.is_settled(self) {
             return Some(PROGRESS_PROPERTY);
         }
+
         let data = &world.nodes[world.running().next()?].storage;
         let is_outdated = |number| acknowledged_writes_after(&world, number).next().is_some();
         if data.value.is_some_and(is_outdated) {
             return Some(NO_STALE_VALUE_PROPERTY);
         }
+
         let faulty = (0..self.nodes).filter(|node| contains_node(world.faulty, *node)).count();
         let is_deleted = (1..).zip(&world.writes).any(|(number, write)| write.value.is_none() && !is_outdated(number));
         // Allow a lost key if two faults can occur. A returning node drops the keys in which it differs from the owner,

@@ -193,6 +193,7 @@ impl ModelStorage {
         let before = self.list.at;
         let data = self.data;
         self.stop_replicating_where(|(to, _)| !replicas.contains(to), sent);
+
         let is_flushed = matches!(start, EpochStartData::Empty | EpochStartData::WholeDatabase);
         if is_flushed {
             (self.value, self.has_old) = (None, self.has_old && start == EpochStartData::WholeDatabase);
@@ -200,11 +201,13 @@ impl ModelStorage {
         if data != Data::Own {
             self.confirmed = self.confirmed.map(|_| before.seq);
         }
+
         self.begin_epoch(epoch);
         if data == Data::Part || is_flushed {
             self.list.at.seq += 1;
             self.list.complete_from = self.list.at.seq;
         }
+
         (self.data, self.is_parked, self.is_sealed, self.epoch_min) = (Data::Own, false, false, epoch);
         self.links = replicas.iter().map(|to| (*to, true)).collect();
         sent.extend(replicas.iter().map(|to| (*to, Record::Lead { epoch, before })));
@@ -226,6 +229,7 @@ impl ModelStorage {
     pub(super) fn execute_order(&mut self, order: Order, now: u32, sent: &mut OutgoingRecords) {
         let mine = StorageAtTime(self, now).change_list(0, 0).expect("no lock");
         let is_own = self.data == Data::Own;
+
         match order {
             Order::Own { epoch, start, replicas } => self.become_owner(epoch, start, &replicas, sent),
             Order::Doubt(is_in_doubt) => self.is_in_doubt = is_in_doubt,
@@ -241,6 +245,7 @@ impl ModelStorage {
                 {
                     self.record_change(seq, now - change.age_ms, Kind::Absent);
                 }
+
                 self.confirmed = self.confirmed.map(|_| seq);
                 if self.value.is_some() && is_outdated {
                     self.record_change(seq, now, Kind::Lapse);
@@ -269,6 +274,7 @@ impl ModelStorage {
         let mine = self.list.at;
         let is_whole = self.data == Data::Whole;
         let follows = |epoch| epoch == mine.epoch && epoch >= self.epoch_min;
+
         let epoch = match record {
             Record::Effect { at, value, kind } if is_whole && follows(at.epoch) && at.seq == mine.seq + 1 => {
                 (self.value, self.list.at) = (value, at);
@@ -320,6 +326,7 @@ impl ModelStorage {
             Record::Lead { epoch, .. } => epoch,
             Record::Applied { .. } | Record::Refused { .. } => unreachable!("these are replies"),
         };
+
         if is_owners || follows(epoch) {
             self.mark_out_of_sync();
         }

@@ -123,6 +123,7 @@ impl World {
             sees: (1 << config.nodes) - 1,
             witnesses: Witnesses::default(),
         };
+
         let nodes = vec![node; config.nodes];
         let links = BTreeMap::new();
         let mut world = Self {
@@ -136,6 +137,7 @@ impl World {
             faulty: 0,
             writes: Vec::new(),
         };
+
         let first = &mut world.nodes[0];
         first.storage.execute_order(first.slot.become_first_owner(&row), 0, &mut Vec::new());
         (first.storage.value, first.storage.has_old) = (Some(0), true);
@@ -212,6 +214,7 @@ impl World {
         let me = identity(at);
         let all = 0..self.nodes.len();
         let others = self.peers_seen_alive(at);
+
         let context = Context {
             me,
             now_ms: now.into(),
@@ -233,12 +236,14 @@ impl World {
             is_whole_database: config.is_whole_database,
             held: StorageAtTime(&self.nodes[at].storage, now).local_data_state(0),
         };
+
         let node = &mut self.nodes[at];
         let is_timer = matches!(input, Input::Timer(_));
         let before = node.row.clone();
         let mut outputs = step(&mut node.slot, &mut node.row, input, &context);
         // Orders come first and broadcasts last, as in the `Coordinator`.
         outputs.sort_by_key(|output| (!matches!(output, Output::Order(_)), *output == Output::Broadcast));
+
         if !node.slot.is_unproven_after_freeze() {
             node.witnesses = Witnesses::default();
         }
@@ -246,17 +251,20 @@ impl World {
             node.row.is_well_formed() && (node.row == before || supersedes(&node.row, &before)),
             "{before:?} {node:?}"
         );
+
         if is_timer && before.owner != node.row.owner {
             // The failover has timed out, and has demoted to learners the replicas that replied too slowly. Count those
             // replicas as faulty.
             self.faulty |= node.row.learners.iter().fold(0, |nodes, learner| nodes | 1 << index(*learner));
         }
+
         for output in outputs {
             let Node { slot, row, storage, .. } = &mut self.nodes[at];
             let mut report = |to| {
                 slot.report(row, to, &StorageAtTime(storage, now), now.into(), |node| contains_node(sees, index(*node)))
                     .expect("no lock")
             };
+
             let (to, message) = match output {
                 Output::Ask(to) => (to, Message::Ask(report(to))),
                 Output::Answer(to) => (to, Message::Answer(report(to))),
@@ -295,6 +303,7 @@ impl World {
         let is_here = planned[0] == row.owner;
         let wanted = if is_here || is_survivor { &planned[..] } else { &planned[..1] };
         let missing = wanted.iter().find(|node| **node != row.owner && !row.replicas.contains(node));
+
         match missing {
             _ if !slot.is_serving() || slot.is_unproven_after_freeze() || !may_move && !is_survivor => None,
             Some(to) => (!row.has_holder(to) && !slot.copy_targets().contains(to)).then_some(Input::Replicate(*to)),
@@ -310,11 +319,13 @@ impl World {
         let mut moves: Vec<Move> =
             self.running().filter(|at| !self.nodes[*at].storage.events.is_empty()).map(Move::Event).collect();
         moves.extend(self.links.keys().filter(|(_, from, to)| self.can_reach(*from, *to)).copied().map(Move::Deliver));
+
         for (at, other) in self.running().flat_map(|at| (0..self.nodes.len()).map(move |other| (at, other))) {
             moves.extend(
                 (contains_node(self.nodes[at].sees, other) != self.can_reach(at, other))
                     .then_some(Move::Notice(at, other)),
             );
+
             let Node { slot, witnesses, sees, .. } = &self.nodes[at];
             let sees_back = contains_node(self.nodes[other].sees, at);
             let is_asked =
@@ -324,6 +335,7 @@ impl World {
                     .then_some(Move::Witness(at, other)),
             );
         }
+
         moves.extend(self.running().filter(|at| self.next_reconcile_input(config, *at).is_some()).map(Move::Reconcile));
         moves.extend(self.running().filter(|at| self.may_depart(*at)).map(Move::Depart));
         moves
@@ -406,6 +418,7 @@ impl World {
         let packet = self.pop_packet(link);
         let Node { slot, row, storage, sees, .. } = &mut self.nodes[to];
         let is_fed = |epoch| storage.position().epoch == epoch && storage.links.iter().any(|link| link.0 == sender);
+
         match packet {
             Packet::Row(_) | Packet::Message(_)
                 if config.planted == Some(InjectedBug::OwnersAreDeaf) && slot.is_owner() && self.faulty != 0 => {}
@@ -453,6 +466,7 @@ impl World {
         let value = is_set.then_some(number);
         let row = self.nodes[executor].row.clone();
         self.nodes[executor].storage.write(value, number.into(), &mut sent);
+
         let is_planned_owner =
             |node: &usize| row.has_holder(&identity(*node)) || self.nodes[*node].row.claim.firm >= row.claim.firm;
         let knowing = (0..self.nodes.len()).filter(|node| contains_node(self.nodes[*node].sees, executor));
@@ -467,6 +481,7 @@ impl World {
             acknowledged: (config.write_acks == 0).then_some(number),
             is_excused: false,
         });
+
         self.send_records(executor, sent);
     }
 
@@ -534,6 +549,7 @@ impl World {
                     self.make_move(config, &next);
                 }
             }
+
             if *self == before {
                 return;
             }
@@ -545,6 +561,7 @@ impl World {
         let Some(first) = self.running().next() else { return true };
         let owner = &self.nodes[first];
         let planned = self.planned_holders(config, first);
+
         let is_right = |at: usize| {
             let Node { slot, row, storage, .. } = &self.nodes[at];
             let has_same = (storage.value, storage.has_old) == (owner.storage.value, owner.storage.has_old);
@@ -554,6 +571,7 @@ impl World {
             };
             *row == owner.row && !slot.awaits_other_nodes() && holds_right
         };
+
         owner.storage.is_serving() && owner.row.holders().eq(&planned) && self.running().all(is_right)
     }
 }

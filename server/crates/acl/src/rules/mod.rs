@@ -99,6 +99,7 @@ fn join_split_selectors(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
             open = None;
         }
     }
+
     match open {
         Some(begin) => Err(RulesError::Unmatched(String::from_utf8_lossy(begin).into_owned())),
         None => Ok(joined),
@@ -207,6 +208,7 @@ fn parse_key_rights(text: &str) -> Result<KeyRights, RuleError> {
         }
         rights |= right;
     }
+
     if rights.is_empty() { Err(RuleError::Syntax) } else { Ok(rights) }
 }
 
@@ -281,8 +283,10 @@ fn apply_command_rule(selector: &mut Selector, name: &str, allows: bool) -> Resu
         if !named.subcommands.is_empty() {
             return Err(RuleError::UnknownCommand);
         }
+
         selector.allow_first_arg(&named, argument);
     }
+
     selector.record_command_rule(name, allows);
     Ok(())
 }
@@ -343,6 +347,7 @@ impl fmt::Display for SelectorDisplay<'_> {
         if !facts.channels.is_empty() {
             write!(f, "{} ", facts.channels)?;
         }
+
         match &self.0.databases {
             AllowedDatabases::All => {}
             AllowedDatabases::Only(none) if none.is_empty() => f.write_str("resetdbs ")?,
@@ -376,6 +381,7 @@ impl SelectorFields {
         for rule in &selector.command_rules {
             push(&mut commands, format_args!(" {}{}", if rule.allows { '+' } else { '-' }, rule.name));
         }
+
         let keys = selector.keys.iter().map(|known| match known.rights {
             KeyRights::READ => format!("%R~{}", known.pattern.text()),
             KeyRights::WRITE => format!("%W~{}", known.pattern.text()),
@@ -389,6 +395,7 @@ impl SelectorFields {
                 format!("db={}", some.iter().map(u32::to_string).collect::<Vec<_>>().join(","))
             }
         };
+
         Self {
             commands,
             keys: if selector.all_keys { "~*".to_owned() } else { keys.collect::<Vec<_>>().join(" ") },

@@ -162,6 +162,7 @@ proptest! {
         for selector in selectors {
             text += &format!(" ({} )", selector.join(" "));
         }
+
         // Some rules are not allowed in selectors. Skip these cases.
         if let Ok(user) = parse_user("u", &text, all_channels) {
             let again = parse_user("u", &describe(&user), !all_channels);

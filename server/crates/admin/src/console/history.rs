@@ -55,6 +55,7 @@ impl History {
             |rank: usize| pulses.iter().filter_map(|it| Some(it.latency_ns?[rank])).max().map(|ns| ns as f32 / 1000.0);
         let hits = rate(|it| it.hits);
         let loads = rate(|it| it.misses);
+
         let mut points = self.points.lock();
         if points.len() == POINTS_MAX {
             points.pop_front();
@@ -88,6 +89,7 @@ impl History {
 
 fn describe_status_changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(Severity, String)> {
     use MemberState::{Active, Dead, Joining, Leaving, Left, Suspect};
+
     let mut changes = Vec::new();
     for member in &now.members {
         let was = before.members.iter().find(|known| known.id == member.id).map(|known| known.state);
@@ -105,11 +107,13 @@ fn describe_status_changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(
         };
         changes.push((level, format!("{} {text}.", member.name)));
     }
+
     match (before.has_majority, now.has_majority) {
         (true, false) => changes.push((Severity::Bad, "This node has lost its quorum.".to_owned())),
         (false, true) => changes.push((Severity::Ok, "This node has a quorum again.".to_owned())),
         _ => {}
     }
+
     let was_moving = before.rebalancing.slots_left > 0;
     let left = now.rebalancing.slots_left;
     // Compare the plans, because some slots have moved before the next status is seen.
@@ -123,6 +127,7 @@ fn describe_status_changes(before: &ClusterStatus, now: &ClusterStatus) -> Vec<(
     if was_moving && left == 0 {
         changes.push((Severity::Ok, "All slots are in their places.".to_owned()));
     }
+
     let new = now.problems.iter().filter(|problem| !before.problems.contains(problem));
     changes.extend(new.map(|problem| (Severity::Warn, super::as_sentence(&problem.what))));
     changes

@@ -65,10 +65,12 @@ async fn check_password(
     let mut parts = Base64::decode(basic, &mut buffer).map_err(|_| WRONG_PASSWORD)?.splitn(2, |byte| *byte == b':');
     let name = parts.next().filter(|name| !name.is_empty()).unwrap_or(DEFAULT_USER.as_bytes());
     let password = parts.next().unwrap_or_default();
+
     if let Some(user) = node.settings.load().users.log_in(name, password) {
         node.note_login_from(peer, user);
         return Ok((user.clone(), PasswordHash::of(password)));
     }
+
     tokio::time::sleep(Duration::from_millis(node.note_failed_console_login(peer, name))).await;
     Err(WRONG_PASSWORD)
 }
@@ -82,6 +84,7 @@ impl FromRequestParts<Arc<Console>> for RequestUser {
         {
             return Ok(Self { user: check_password(&console.node, basic, *peer).await?.0, has_logged_in: true });
         }
+
         let users = console.node.settings.load().users.clone();
         let Some(token) =
             authorization_credential(&request.headers, "Bearer").map(|token| PasswordHash::of(token.as_bytes()))
@@ -90,11 +93,13 @@ impl FromRequestParts<Arc<Console>> for RequestUser {
                 Some(users.default_user()).filter(|user| user.allows_login_without_password()).ok_or(NEEDS_LOGIN)?;
             return Ok(Self { user: user.clone(), has_logged_in: false });
         };
+
         let mut logins = console.logins.0.lock();
         logins.retain(|login| {
             let is_valid = users.get(&login.user).is_some_and(|user| user.is_on() && user.accepts(&login.password));
             is_valid && login.since.elapsed() < TOKEN_LIFETIME
         });
+
         let user =
             logins.iter().find(|login| login.token.constant_time_eq(&token)).and_then(|login| users.get(&login.user));
         Ok(Self { user: user.ok_or(NEEDS_LOGIN)?.clone(), has_logged_in: true })
@@ -110,11 +115,13 @@ pub(super) async fn log_in(
     let (user, password) =
         check_password(&console.node, authorization_credential(&headers, "Basic").ok_or(NEEDS_LOGIN)?, peer).await?;
     let token = format!("{:016x}{:016x}", secure_random_u64(), secure_random_u64());
+
     let mut logins = console.logins.0.lock();
     let own = || logins.iter().enumerate().filter(|(_, login)| login.user == *user.name()).map(|(at, _)| at);
     if let Some(oldest) = own().next().filter(|_| own().count() >= TOKENS_PER_USER_MAX) {
         logins.remove(oldest);
     }
+
     logins.push_back(Login {
         token: PasswordHash::of(token.as_bytes()),
         user: user.name().clone(),

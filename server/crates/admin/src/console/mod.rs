@@ -84,6 +84,7 @@ pub(crate) fn router(node: Arc<Node>, history: Arc<History>) -> Router {
         .route("/api/advice", get(serve_advice))
         .route("/api/keys", get(serve_key_statistics))
         .route("/api/key", get(serve_key_lookup));
+
     let with_file = |router: Router<_>, &(path, kind, text): &(&'static str, &'static str, &'static str)| {
         let path = if path.ends_with("index.html") { "/" } else { path };
         router.route(path, get(move || async move { ([(header::CONTENT_TYPE, kind)], text) }))
@@ -92,6 +93,7 @@ pub(crate) fn router(node: Arc<Node>, history: Arc<History>) -> Router {
         response.headers_mut().extend(SECURITY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
         response
     };
+
     let console = Arc::new(Console { node, history, logins: Logins::default() });
     STATIC_FILES.iter().fold(api, with_file).layer(middleware::map_response(secure)).with_state(console)
 }
@@ -123,6 +125,7 @@ fn health_summary(status: &ClusterStatus, problems: usize) -> (Severity, String)
     let live = status.members.iter().filter(|member| !member.state.is_gone()).count();
     let is_serving =
         status.has_majority && !status.is_searching_for_cluster() && status.slots_served() == u32::from(SLOTS);
+
     let replicas = status.replicas.min(live.saturating_sub(1));
     let well = match (live, replicas) {
         (1, _) => "One node serves all keys, without a replica".to_owned(),
@@ -130,6 +133,7 @@ fn health_summary(status: &ClusterStatus, problems: usize) -> (Severity, String)
         (_, 1) => format!("All {live} nodes are up, and every key has a replica"),
         _ => format!("All {live} nodes are up, and every key has {replicas} replicas"),
     };
+
     match status.unhealthy_reason() {
         Some(trouble) if !is_serving => (Severity::Bad, as_sentence(&trouble)),
         trouble if dead > 0 => {
@@ -156,12 +160,15 @@ fn problems_of(status: &ClusterStatus, gathered: &GatheredDetails) -> Vec<Value>
     let mut found = BTreeMap::<Problem, Vec<&str>>::from_iter(
         problems::diagnose_cluster(status).into_iter().map(|it| (it, Vec::new())),
     );
+
     // Hide the problem that a planned join or leave causes. The health summary already mentions it.
     let passing = status.unhealthy_reason().filter(|_| has_quorum_and_no_failed_member(status));
     found.retain(|problem, _| Some(&problem.what) != passing.as_ref());
+
     for member in &gathered.members {
         member.problems.iter().for_each(|problem| found.entry(problem.clone()).or_default().push(&member.name));
     }
+
     found
         .iter()
         .map(|(it, members)| json!({ "members": members, "what": it.what, "remedy": it.remedy, "command": it.command }))
@@ -176,6 +183,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
     let Advice { forecast, invalidators, .. } = node.advise(&gathered, &visitor.user);
     let problems = problems_of(&status, &gathered);
     let (level, sentence) = health_summary(&status, problems.len());
+
     let members = status.members.iter().zip(0..).map(|(member, place)| {
         json!({
             "name": member.name, "address": member.addrs.client, "admin": member.addrs.admin, "zone": member.zone,
@@ -187,6 +195,7 @@ async fn serve_overview(State(console): State<Arc<Console>>, visitor: RequestUse
     let moving = Some(status.rebalancing).filter(|moving| moving.slots_left > 0).map(|moving| {
         json!({ "slots_left": moving.slots_left, "slots_done": moving.slots_done, "seconds_left": moving.seconds_left() })
     });
+
     let mut overview = json!({
         "now_ms": clock::unix_ms(), "version": env!("CARGO_PKG_VERSION"), "node": status.me().map(|me| &me.name),
         "cluster_name": status.cluster_name, "user": visitor.has_logged_in.then(|| &**visitor.user.name()),
@@ -213,6 +222,7 @@ fn target_flags(node: &Node, visitor: &RequestUser) -> Vec<String> {
     let addr = me.named(me.addrs.client).to_string();
     let user = visitor.user.name();
     let tls = &settings.tls;
+
     let mut flags = vec!["--node", &addr];
     if me.addrs.for_clients(false).is_none() {
         flags.extend([
@@ -227,6 +237,7 @@ fn target_flags(node: &Node, visitor: &RequestUser) -> Vec<String> {
     if visitor.has_logged_in {
         flags.extend(["--user", user, "--askpass"]);
     }
+
     flags.into_iter().map(str::to_owned).collect()
 }
 
@@ -248,12 +259,14 @@ async fn serve_key_statistics(
 ) -> Json<Value> {
     let gathered = gather_member_details(&console.node).await;
     let advice = console.node.advise(&gathered, &user);
+
     let mut hides_names = advice.hidden_families > 0;
     let mut may_see = |db, name: &[u8]| {
         let may = may_read(&user, db, name);
         hides_names |= !may;
         may
     };
+
     let mut hot = BTreeMap::<_, u64>::new();
     let mut rules = BTreeMap::<&str, RuleCounts>::new();
     let mut slow = Vec::new();
@@ -266,13 +279,16 @@ async fn serve_key_statistics(
         }
         slow.extend(member.slow.iter().map(|command| (command, &member.name)));
     }
+
     if !may_run(&user, "shield", "list") {
         rules.clear();
     }
     slow.truncate(if may_run(&user, "slowlog", "get") { usize::MAX } else { 0 });
+
     let mut hot = Vec::from_iter(hot);
     hot.sort_by_key(|(_, reads_per_s)| std::cmp::Reverse(*reads_per_s));
     slow.sort_by_key(|(command, _)| std::cmp::Reverse(command.at_ms));
+
     let hot = hot.into_iter().take(TABLE_ROWS_MAX).map(|((db, name), reads_per_s)| {
         json!({ "db": db, "name": String::from_utf8_lossy(name), "reads_per_s": reads_per_s })
     });
@@ -280,6 +296,7 @@ async fn serve_key_statistics(
         let key = slow.key.as_deref().filter(|key| may_see(None, key)).map(String::from_utf8_lossy);
         json!({ "at_ms": slow.at_ms, "member": member, "duration_us": slow.duration_us, "command": slow.command, "key": key })
     }));
+
     Json(json!({
         "families": advice.families, "hidden_families": advice.hidden_families, "hot_keys": Vec::from_iter(hot),
         "rules": Vec::from_iter(rules.into_values()), "slow": slow, "hides_names": hides_names, "silent_members": gathered.silent,
@@ -298,13 +315,16 @@ async fn serve_key_lookup(
     let db = db.ok_or(ErrorResponse(StatusCode::BAD_REQUEST, "The database must be a number from 0 to 15."))?;
     let name = field("name=").ok_or(ErrorResponse(StatusCode::BAD_REQUEST, "The key's name is missing."))?;
     let name: Vec<u8> = percent_encoding::percent_decode_str(name).collect();
+
     if !may_read(&visitor.user, Some(db), &name) {
         return Err(ErrorResponse(StatusCode::FORBIDDEN, "This user may not read that key."));
     }
+
     let found = node
         .fetch_key_facts(db, &name)
         .await
         .map_err(|reason| ErrorResponse(StatusCode::SERVICE_UNAVAILABLE, reason))?;
+
     let status = node.cluster_status();
     let settings = node.settings.load();
     let slot = node.store.key(db, &name).slot;

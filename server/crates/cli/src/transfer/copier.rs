@@ -202,11 +202,13 @@ impl<'a> Copier<'a> {
             if payload.is_some() && !self.check_db_or_report_key(db, key) {
                 continue;
             }
+
             let mut converted = payload.as_ref().and_then(|payload| self.to_destination_format(payload));
             if converted.take_if(|it| !self.accepts_request(key.len() + it.len() + RESTORE_OVERHEAD_LEN)).is_some() {
                 let reason = "they exceed the destination's proto-max-bulk-len or client-query-buffer-limit";
                 report.record_skipped_key(reason, key);
             }
+
             match converted {
                 Some(payload) => {
                     let deadline = deadline_ms.to_string();
@@ -219,6 +221,7 @@ impl<'a> Copier<'a> {
             sent.push(key);
             self.streams.extend(payload.as_deref().is_some_and(rdb::is_stream).then(|| key.clone()));
         }
+
         let mut written = 0;
         for (key, reply) in sent.into_iter().zip(self.destination.send_with_retries(db.min(DATABASES - 1), &requests)?)
         {
@@ -242,6 +245,7 @@ impl<'a> Copier<'a> {
                 }
             }
         }
+
         Ok(written)
     }
 
@@ -304,6 +308,7 @@ impl<'a> Copier<'a> {
                 reply => drop(reply?),
             }
         }
+
         for text in texts {
             let loaded = match self.job.transfer.replaces || self.job.transfer.follows {
                 true => self.destination.query(&[b"FUNCTION", b"LOAD", b"REPLACE", &text]),
@@ -314,6 +319,7 @@ impl<'a> Copier<'a> {
                 Err(_) if self.destination.libraries()?.contains(&text) => Vec::new(),
                 loaded => loaded?.as_bytes().unwrap_or_default().to_vec(),
             };
+
             self.job.report.count_library(&text);
             self.libraries.insert(text, name);
         }
@@ -346,6 +352,7 @@ impl<'a> Copier<'a> {
             Record::Aux { name: b"repl-stream-db", value } => stream_db = String::from_utf8_lossy(value).parse().ok(),
             Record::Aux { .. } | Record::Size { .. } => {}
         };
+
         let rest = self.replace_earlier_copy(|this| {
             read_rdb_in_batches(rdb, other, |db, keys| this.write_and_count_keys(db, keys))
         })?;
@@ -464,8 +471,10 @@ impl<'a> Copier<'a> {
         let job = self.job;
         // With `--follow` a signal is the normal end, and must not abort the comparison.
         let check = || if job.transfer.follows { job.check_no_copier_failed() } else { job.check_not_aborted() };
+
         self.begin_progress_step("verifying")?;
         self.scan_source_values(|this, db, dumped| check().and_then(|()| this.compare(db, dumped)))?;
+
         let databases = self.source()?.key_counts_by_db()?;
         self.scan_key_names(false, None, |this, db, mut keys| {
             check()?;
@@ -474,6 +483,7 @@ impl<'a> Copier<'a> {
             if databases.iter().any(|(used, _)| *used == db) {
                 keys = this.source()?.missing_keys(db, keys)?;
             }
+
             // Report only keys that the destination still has: a key may have expired on both sides since the SCAN.
             for DumpedKey { key, .. } in
                 this.destination.dump(db, &keys)?.iter().filter(|it| exists_and_not_expiring_soon(it))
@@ -486,6 +496,7 @@ impl<'a> Copier<'a> {
             }
             Ok(())
         })?;
+
         if !BTreeSet::from_iter(self.source()?.libraries()?).iter().eq(self.libraries.keys()) {
             return Err(TransferError::Other("the source's functions differ from those that were copied".to_owned()));
         }
@@ -504,10 +515,12 @@ impl<'a> Copier<'a> {
             wanted.iter().for_each(|it| _ = self.check_db_or_report_key(db, &it.key));
             return Ok(());
         }
+
         let found = self.destination.dump(db, &Vec::from_iter(wanted.iter().map(|dumped| dumped.key.clone())))?;
         let soon_ms = clock::unix_ms() + CLOCK_SKEW_TOLERANCE_MS;
         let digest =
             |dumped: &DumpedKey| decode_dump_payload(dumped.payload.as_ref()?).map(|value| value.digest(soon_ms));
+
         // Allow deadlines to differ slightly: before Redis 7 they can only be estimated from the TTL.
         let slack_ms = self
             .source
@@ -516,6 +529,7 @@ impl<'a> Copier<'a> {
             .max(self.destination.deadline_slack_ms());
         // An exported file is compared with the cluster that it came from.
         let is_backup = self.job.transfer.is_export && self.source.is_none();
+
         for (wanted, found) in wanted.iter().zip(&found).filter(|(wanted, _)| wanted.payload.is_some()) {
             let difference = match () {
                 () if !exists_and_not_expiring_soon(wanted) && !exists_and_not_expiring_soon(found) => continue,
@@ -529,6 +543,7 @@ impl<'a> Copier<'a> {
             };
             self.job.report.record_differing_key(difference, &wanted.key);
         }
+
         self.job.report.count_compared(wanted.len() as u64);
         Ok(())
     }
@@ -569,6 +584,7 @@ fn read_rdb_in_batches(
     let mut batch_db = 0;
     let mut bytes = 0;
     let mut now_ms = clock::unix_ms();
+
     let rest = file::read(rdb, &EncodingLimits::default(), |record| {
         let Record::Key { db, key, deadline_ms, value } = &record else {
             other(record);
@@ -579,16 +595,19 @@ fn read_rdb_in_batches(
             other(record);
             return Ok(());
         };
+
         if !batch.is_empty() && (*db != batch_db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES) {
             visit(batch_db, &std::mem::take(&mut batch))?;
             (bytes, now_ms) = (0, clock::unix_ms());
         }
+
         (batch_db, bytes) = (*db, bytes + payload.len());
         let key = Bytes::copy_from_slice(key);
         let deadline_ms = deadline_ms.unwrap_or(0);
         batch.push(DumpedKey { key, payload: Some(payload.into()), deadline_ms });
         Ok::<_, TransferError>(())
     })?;
+
     visit(batch_db, &batch)?;
     Ok(rest)
 }

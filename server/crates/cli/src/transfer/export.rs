@@ -96,6 +96,7 @@ pub(super) fn to_file(job: &Job<'_>, path: &Path) -> Result<()> {
         .mode(0o600)
         .open(&temporary)
         .map_err(|error| file_error(path, error))?;
+
     let written = write_and_check(job, (&file, &temporary), path)
         .and_then(|()| check_may_write(job, path))
         .and_then(|()| disk::rename(&temporary, path).map_err(|error| file_error(path, error)));
@@ -120,13 +121,16 @@ fn write_and_check(job: &Job<'_>, (file, temporary): (&File, &Path), path: &Path
     let before = LossIndicators::read(&mut source)?;
     let content = write_rdb(job, &mut source, file, path)?;
     file.sync_all().map_err(|error| file_error(path, error))?;
+
     verify_written_file(job, temporary, &content)?;
     source.confirm_no_slot_was_cut_off()?;
     before.check_unchanged(&mut source)?;
+
     if !job.transfer.verifies {
         job.report.count_compared(content.keys);
         return Ok(());
     }
+
     let mut written = open_with_progress(temporary, &job.report, "verifying")?;
     Copier::new(job, None, &job.transfer.node, None)?.compare_rdb(&mut written)?;
     if job.report.has_differences() {
@@ -152,6 +156,7 @@ fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &P
     let format = job.transfer.format;
     let failed = |error| file_error(path, error);
     let mut writer = Writer::begin(file, format).map_err(failed)?;
+
     let mut records = RecordBuffer::default();
     records.push_aux("redis-ver", REDIS_VERSION.as_bytes());
     records.push_aux("ctime", (clock::unix_ms() / 1000).to_string().as_bytes());
@@ -159,10 +164,12 @@ fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &P
         job.report.count_library(&text);
         records.push_library(&text);
     }
+
     let databases = source.key_counts_by_db()?;
     job.report.begin_step("copying", databases.iter().map(|(_, keys)| keys).sum());
     for (db, count) in databases {
         records.push_db_size(db, count as usize);
+
         // Skip keys that SCAN returns twice, because Redis refuses a file with duplicate keys.
         let mut next = Some(Bytes::from_static(b"0"));
         let mut seen = HashSet::new();
@@ -171,6 +178,7 @@ fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &P
             let mut keys;
             (keys, next) = source.scan(db, &cursor)?;
             keys.retain(|key| seen.insert(xxh3_128(key)));
+
             for dumped in source.dump(db, &keys)? {
                 let Some(payload) = &dumped.payload else { continue };
                 let value = decode_dump_payload(payload)
@@ -185,14 +193,17 @@ fn write_rdb(job: &Job<'_>, source: &mut ServerConnection, file: &File, path: &P
                 if rdb::has_field_deadlines(payload) && rdb::dump(value.as_value(), content.began_ms).is_none() {
                     continue;
                 }
+
                 content.add(db, &dumped.key, dumped.deadline_ms, &value);
                 let how = (format.unwrap_or(Format::Redis), content.began_ms);
                 records.push_key(db, &dumped.key, Some(dumped.deadline_ms).filter(|ms| *ms > 0), value.as_value(), how);
             }
+
             let before = writer.key_count();
             writer.write(&mut records).map_err(failed)?;
             job.report.count_copied(writer.key_count() - before, keys.len() as u64);
         }
     }
+
     writer.write(&mut records).and_then(|()| writer.finish()).map(|_| content).map_err(failed)
 }

@@ -21,6 +21,7 @@ pub(crate) fn commands() -> [Command; 2] {
     let of_server = |name: &'static str, value: &'static str, help: &'static str| {
         Arg::new(name).long(name).value_name(value).help(help).help_heading("The other server")
     };
+
     let command = |name: &'static str, about: &'static str| {
         Command::new(name).about(about).args([
             Arg::new("other")
@@ -42,10 +43,12 @@ pub(crate) fn commands() -> [Command; 2] {
             of_server("server-sni", "NAME", "The name in its certificate"),
         ])
     };
+
     let format = Arg::new("format")
         .long("format")
         .value_parser(["redis", "valkey"])
         .help("For Redis from 7.4 on, or Valkey from 9 on. Only a file with hashes whose fields have TTLs needs it");
+
     [
         command("import", "Copy keys from an RDB file, a Redis or a Valkey")
             .arg(switch("scan", "Read by SCAN, not as a replica")),
@@ -75,6 +78,7 @@ pub(crate) fn parse(is_export: bool, mut node: Target, matches: &ArgMatches) -> 
         // REDISCLI_AUTH is the other server's password, which the node must not get.
         node.fallback_password = None;
     }
+
     let format = is_export.then(|| matches.get_one::<String>("format")).flatten();
     Ok(Transfer {
         node,
@@ -92,6 +96,7 @@ pub(crate) fn parse(is_export: bool, mut node: Target, matches: &ArgMatches) -> 
 fn parse_server_url(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<Target, String> {
     let text = |name| matches.get_one::<String>(name).cloned();
     let path = |name| text(name).map(PathBuf::from);
+
     let (login, place) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (user, password) = login.split_once(':').unwrap_or(("", login));
     let decoded = |part: &str| (!part.is_empty()).then(|| percent_decode_str(part).decode_utf8_lossy().into_owned());
@@ -100,6 +105,7 @@ fn parse_server_url(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<
         return Err("all databases are copied, so the URL must end after its port".to_owned());
     }
     let place: Endpoint = place.parse().map_err(|_| "the URL has no valid HOST:PORT")?;
+
     let system = || SYSTEM_CA_BUNDLE_PATHS.iter().map(PathBuf::from).find(|path| path.exists()).unwrap_or_default();
     let tls = (uses_tls || text("server-cacert").is_some()).then(|| TargetTls {
         authorities: path("server-cacert").unwrap_or_else(system),
@@ -109,6 +115,7 @@ fn parse_server_url(rest: &str, uses_tls: bool, matches: &ArgMatches) -> Result<
         name: text("server-sni")
             .or_else(|| Some(place.host.clone()).filter(|host| host.parse::<std::net::IpAddr>().is_err())),
     });
+
     Ok(Target {
         login_flags: Vec::new(),
         node: Endpoint { port: place.port.or(Some(6379)), ..place }.to_string(),

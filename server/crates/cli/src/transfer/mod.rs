@@ -138,6 +138,7 @@ fn open_with_progress(path: &Path, report: &Report, step: &'static str) -> Resul
 fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
     let mut copier = Copier::new(job, None, &job.transfer.node, None)?;
     let in_file = |error| if let TransferError::Rdb(error) = error { file_error(path, error) } else { error };
+
     // Read the whole file once before importing: its checksum is at the end, and no damaged value may reach the
     // cluster.
     let mut whole = open_with_progress(path, &job.report, "checking")?;
@@ -148,6 +149,7 @@ fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
             "commands follow its keys, as in an append-only file. Start its server, and import from that",
         ));
     }
+
     copier.import_rdb(&mut open_with_progress(path, &job.report, "copying")?).map_err(in_file)?;
     copier.compare_rdb(&mut open_with_progress(path, &job.report, "verifying")?).map_err(in_file)
 }
@@ -155,6 +157,7 @@ fn import_file(job: &Job<'_>, path: &Path) -> Result<()> {
 fn copy_between_servers(job: &Job<'_>, from: &Target, to: &Target) -> Result<()> {
     let mut source = ServerConnection::connect(from)?;
     let mut destination = ServerConnection::connect(to)?;
+
     if source.has_same_keys_as(&mut destination)? {
         let problem = "are the same server, or members of the same cluster";
         return Err(TransferError::Other(format!("{} and {} {problem}", from.node, to.node)));
@@ -168,11 +171,13 @@ fn copy_between_servers(job: &Job<'_>, from: &Target, to: &Target) -> Result<()>
         let problem = "has keys, but after --follow it must be equal to the source. Send it FLUSHALL first";
         return Err(TransferError::Other(format!("{} {problem}", to.node)));
     }
+
     let sources = masters_with_slots(&mut source, from)?;
     if sources.is_empty() {
         return Err(TransferError::Other(format!("{} knows no master that has slots", from.node)));
     }
     job.report.set_source_count(sources.len());
+
     let copy = |(master, slots): &(Target, Option<SlotBits>)| {
         let copied =
             Copier::new(job, Some(master), to, slots.clone()).and_then(|mut copier| copy_server(&mut copier, master));
@@ -183,8 +188,10 @@ fn copy_between_servers(job: &Job<'_>, from: &Target, to: &Target) -> Result<()>
         let threads: Vec<_> = sources.iter().map(|master| scope.spawn(move || copy(master))).collect();
         threads.into_iter().map(|thread| thread.join().unwrap_or(Err(TransferError::Interrupted))).collect()
     });
+
     let errors = results.into_iter().filter_map(std::result::Result::err);
     errors.min_by_key(|error| matches!(error, TransferError::Interrupted)).map_or(Ok(()), Err)?;
+
     // Fail if slots have moved between the source's masters: each copier compared only its master's initial slots.
     if !masters_with_slots(&mut source, from)?.iter().all(|(_, now)| sources.iter().any(|(_, before)| before == now)) {
         return Err(TransferError::Other(format!("slots of {} have moved, so the copy may lack keys", from.node)));
@@ -206,6 +213,7 @@ fn masters_with_slots(source: &mut ServerConnection, target: &Target) -> Result<
     if !source.is_cluster() {
         return Ok(vec![(target.clone(), None)]);
     }
+
     let mut masters: Vec<(String, Vec<std::ops::RangeInclusive<i64>>)> = Vec::new();
     let (own_host, _) = target.node.rsplit_once(':').unwrap_or_default();
     let Value::Array(ranges) = source.query(&[b"CLUSTER", b"SLOTS"])? else { return Ok(Vec::new()) };
@@ -213,6 +221,7 @@ fn masters_with_slots(source: &mut ServerConnection, target: &Target) -> Result<
         let Value::Array(range) = range else { continue };
         let [Value::Integer(first), Value::Integer(last), Value::Array(master), ..] = &range[..] else { continue };
         let [host, Value::Integer(port), ..] = &master[..] else { continue };
+
         let node = match String::from_utf8_lossy(host.as_bytes().unwrap_or_default()) {
             host if host.is_empty() || host == "?" => format!("{own_host}:{port}"),
             host if host.contains(':') => format!("[{host}]:{port}"),
@@ -223,6 +232,7 @@ fn masters_with_slots(source: &mut ServerConnection, target: &Target) -> Result<
             None => masters.push((node, vec![*first..=*last])),
         }
     }
+
     let masters = masters.into_iter().map(|(node, ranges)| {
         (
             Target { node, ..target.clone() },

@@ -63,6 +63,7 @@ impl ServerConnection {
             Err(error) if error.is_unreachable() => return Err(with_tls_hint(error)),
             status => status.map(|status| (status.members, status.cluster_id)).unwrap_or_default(),
         };
+
         let addrs = members.iter().filter_map(|it| Some(it.named(it.addrs.for_clients(target.tls.is_some())?.main)));
         let members = addrs.filter(|_| members.len() > 1).map(|addr| addr.to_string()).collect();
         let client = Some((client.with_timeout(REPLY_TIMEOUT), 0));
@@ -75,11 +76,13 @@ impl ServerConnection {
             cluster_id,
             is_rondache: false,
         };
+
         let version = peer.info_field("server", "redis_version")?;
         peer.has_pexpiretime =
             version.and_then(|it| it.split('.').next()?.parse().ok()).is_none_or(|major: u32| major >= 7);
         peer.is_cluster = peer.info_field("cluster", "cluster_enabled")?.is_some_and(|enabled| enabled == "1");
         peer.is_rondache = peer.info_field("server", "rondache_version")?.is_some();
+
         if peer.is_cluster && peer.is_rondache {
             return Err(TransferError::Other(format!(
                 "{} redirects clients, and shows only some keys: use the main port",
@@ -152,12 +155,14 @@ impl ServerConnection {
         if selected != db {
             client.query(&["SELECT", &db.to_string()])?;
         }
+
         if self.is_rondache && requests.byte_len() > LARGE_REQUESTS_BYTES {
             // The node admits a large key by its free memory, so `maxmemory-clients` need not close this connection.
             // A user who may not say so can still try.
             client.send(&Requests::single(&[b"CLIENT", b"NO-EVICT", b"ON"]))?;
             client.receive()?;
         }
+
         client.send(requests)?;
         let replies = (0..requests.len()).map(|_| client.receive()).collect::<std::result::Result<_, _>>()?;
         self.client = Some((client, db));
@@ -177,10 +182,12 @@ impl ServerConnection {
                 Err(error) if error.is_transient() => error.into(),
                 Err(error) => return Err(error.into()),
             };
+
             if began.elapsed() > RETRY_FOR_MAX {
                 // Return `Other`, so that callers do not treat the failure as transient and retry again.
                 return Err(TransferError::Other(failure.to_string()));
             }
+
             if !std::mem::replace(&mut is_told, true) {
                 // If the output is closed, the copy goes on.
                 let _ = writeln!(io::stderr(), "Trying again for {RETRY_FOR_MAX:?}: {failure}");
@@ -316,6 +323,7 @@ impl ServerConnection {
             requests.push(&[b"EXEC"]);
         }
         let replies = self.send_with_retries(db, &requests)?;
+
         let read = |(key, replies): (&Bytes, &[Value])| match replies {
             [.., Value::Array(replies)] if replies.len() == 3 => {
                 Ok((self.parse_dump_replies(key, &replies[..2])?, offset_from_role_reply(&replies[2])))

@@ -45,6 +45,7 @@ pub(super) fn dump(source: &mut ServerConnection, db: usize, key: &[u8]) -> Resu
         b"stream" => RestoredValue::Object(reader.stream()?.into_object()),
         _ => return Ok(Value::Null),
     };
+
     // A key that has expired or was evicted meanwhile is incomplete.
     let exists = reader.query("EXISTS", &[], "")? == Value::Integer(1);
     let payload = rdb::dump(value.as_value(), clock::unix_ms()).filter(|_| exists);
@@ -98,11 +99,13 @@ impl Reader<'_> {
                     break;
                 }
             }
+
             if before.as_ref() == Some(&string) {
                 return Ok(string);
             }
             before = Some(string);
         }
+
         Err(self.too_busy())
     }
 
@@ -113,6 +116,7 @@ impl Reader<'_> {
         let mut next = 0_usize;
         let mut dropped = 0;
         let mut losses = 0;
+
         while losses < LOST_PLACES_MAX {
             let asked = Cell::new((0, 0));
             let piece = self.piece("LRANGE", &[], |count| {
@@ -121,6 +125,7 @@ impl Reader<'_> {
             })?;
             let piece = items(&piece);
             let (from, to) = asked.get();
+
             let anchor = &read[read.len().saturating_sub(ANCHOR_ELEMENTS_MAX.min(next - from))..];
             let ends = (0..=piece.len()).filter(|end| piece[..*end].ends_with(anchor));
             let Some(end) = ends.min_by_key(|end| end.abs_diff(next - from)) else {
@@ -134,6 +139,7 @@ impl Reader<'_> {
                 losses += 1;
                 continue;
             };
+
             read.extend_from_slice(&piece[end..]);
             (next, dropped) = (from + piece.len(), 0);
             if next < to {
@@ -142,6 +148,7 @@ impl Reader<'_> {
                 return Ok(list);
             }
         }
+
         Err(self.too_busy())
     }
 
@@ -184,6 +191,7 @@ impl Reader<'_> {
             if piece.is_empty() {
                 return Ok(());
             }
+
             let count = pairs(piece).len().to_string();
             let words = [b"FIELDS", count.as_bytes()].into_iter().chain(pairs(piece).map(|(field, _)| field));
             let deadlines = this.query("HPEXPIRETIME", &Vec::from_iter(words), "")?;
@@ -226,6 +234,7 @@ impl Reader<'_> {
         let mut stream = Stream::default();
         let limit = self.limits.stream_node_limit();
         let time_ms = |idle: &Value| number(idle).map(|idle_ms| clock::unix_ms().saturating_sub(idle_ms));
+
         for info in items(&self.query("XINFO GROUPS", &[], "")?) {
             let name = bytes(field(info, "name"));
             let mut group = Group::new(id(field(info, "last-delivered-id")), number(field(info, "entries-read")));
@@ -234,6 +243,7 @@ impl Reader<'_> {
                     group.find_or_add_consumer(bytes(field(info, "name")), time_ms(field(info, "idle")).unwrap_or(0));
                 group.consumer_mut(key).into_iter().for_each(|it| it.active_ms = time_ms(field(info, "inactive")));
             }
+
             let exact_ms = self.delivery_times_ms(name, number(field(info, "pending")).unwrap_or(0))?;
             self.rows("XPENDING", &[name], Id::MAX, |id, row| {
                 let delivered_ms = exact_ms.get(&id).copied().or(time_ms(item(row, 2))).unwrap_or(0);
@@ -243,8 +253,10 @@ impl Reader<'_> {
                     group.find_consumer(owner).unwrap_or_else(|| group.find_or_add_consumer(owner, delivered_ms).0);
                 group.assign_pending(id, PendingEntry { consumer, delivered_ms, deliveries });
             })?;
+
             _ = stream.add_group(name, group);
         }
+
         let info = self.query("XINFO STREAM", &[], "")?;
         let log = &mut stream.log;
         let last = id(field(&info, "last-generated-id"));

@@ -98,18 +98,21 @@ pub(super) fn copy(copier: &mut Copier<'_>, source: &Target) -> Result<bool> {
             }
             Err(error) => return Err(error),
         };
+
         let job = replica.copier.job;
         if replica.position != before {
             heard = Instant::now();
         }
         job.report
             .print_unless_repeated(&format!("The link to {} is broken, and is made again ({reason}).", source.node));
+
         if heard.elapsed() > REPLY_TIMEOUT || job.is_stopped.load(Relaxed) && heard.elapsed() > 10 * RETRY_PAUSE {
             return Err(TransferError::Other(format!(
                 "the copy may lack the last writes of {}: {reason}",
                 source.node
             )));
         }
+
         job.check_no_copier_failed()?;
         thread::sleep(RETRY_PAUSE);
     }
@@ -173,6 +176,7 @@ impl Replica<'_, '_> {
     /// PSYNC.
     fn run_psync_session(&mut self) -> Result<Option<String>> {
         let mut link = Client::connect(self.source)?.with_timeout(REPLY_TIMEOUT / 2);
+
         // Announce version 9.1.0, so that Valkey sends hashes with field TTLs. Other servers' error replies are
         // ignored.
         for words in
@@ -181,9 +185,11 @@ impl Replica<'_, '_> {
             link.send(&Requests::single(words))?;
             link.receive()?;
         }
+
         let (id, next) =
             self.position.as_ref().map_or(("?", "-1".to_owned()), |at| (&at.id, (at.offset + 1).to_string()));
         link.send(&Requests::single(&[b"PSYNC", id.as_bytes(), next.as_bytes()]))?;
+
         let reply = self.read_nonempty_line(&mut link)?;
         match (reply.split(' ').collect::<Vec<_>>().as_slice(), &mut self.position) {
             (["+FULLRESYNC", id, offset], _) => {
@@ -200,6 +206,7 @@ impl Replica<'_, '_> {
                 return if is_first { Ok(Some(reply)) } else { Err(refused.into()) };
             }
         }
+
         if self.copier.job.transfer.follows {
             self.follow(&mut link)?;
         }
@@ -225,11 +232,13 @@ impl Replica<'_, '_> {
                 self.source.node
             ));
         }
+
         self.keys = OutOfSyncKeys::default();
         self.copier.begin_progress_step("copying")?;
         let has_mark = self.read_nonempty_line(link)?.starts_with("$EOF:");
         let (rest, db) = self.copier.import_rdb(link)?;
         link.put_back(&rest);
+
         let mut mark = [0; EOF_MARK_LEN];
         link.read_exact(&mut mark[..if has_mark { EOF_MARK_LEN } else { 0 }])
             .map_err(|error| link.unreachable_error(error))?;
@@ -240,6 +249,7 @@ impl Replica<'_, '_> {
     fn follow(&mut self, link: &mut Client) -> Result<()> {
         let job = self.copier.job;
         job.report.begin_following(&self.source.node);
+
         let mut end = None;
         let mut acked = None::<Instant>;
         let mut heard = Instant::now();
@@ -249,6 +259,7 @@ impl Replica<'_, '_> {
             if end.is_none() && job.is_stopped.load(Relaxed) {
                 end = Some(self.copier.source()?.replication_offset()?);
             }
+
             let offset = self.position.as_ref().map_or(0, |position| position.offset);
             if acked.is_none_or(|at| at.elapsed() >= ACK_INTERVAL) {
                 acked = Some(Instant::now());
@@ -257,14 +268,17 @@ impl Replica<'_, '_> {
                     .set_lag(&self.source.node, self.copier.source()?.replication_offset()?.saturating_sub(offset));
                 self.keys.ahead.retain(|_, until| *until > offset);
             }
+
             if end.is_some_and(|end| offset >= end) {
                 return self.recopy_dirty_keys();
             }
+
             if end.is_none() && Instant::now() >= rests_until {
                 let began = Instant::now();
                 self.recopy_dirty_keys()?;
                 rests_until = Instant::now() + began.elapsed() * RECOPY_PAUSE_FACTOR;
             }
+
             if self.forward_received_writes(link)? {
                 heard = Instant::now();
             } else if heard.elapsed() > REPLY_TIMEOUT / 2 {
@@ -285,6 +299,7 @@ impl Replica<'_, '_> {
                 words.into_iter().filter_map(|it| if let Value::Bulk(it) = it { Some(it) } else { None }).collect();
             self.handle_stream_command(&words, len, &mut batch)?;
         }
+
         self.flush(&mut batch)?;
         self.copier.job.report.count_writes(count);
         waited?;
@@ -295,9 +310,11 @@ impl Replica<'_, '_> {
         let (Some(position), Some(name)) = (&mut self.position, words.first()) else { return Ok(()) };
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let number = |at: usize| words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<usize>().ok());
+
         position.offset += len;
         let db = position.db;
         let offset = position.offset;
+
         match name.as_str() {
             "select" => position.db = number(1).unwrap_or(db),
             name if IGNORED_COMMANDS.contains(&name) => {}
@@ -320,6 +337,7 @@ impl Replica<'_, '_> {
                 };
                 let member = words.get(3).filter(|_| name == "smove");
                 let removing = Vec::from_iter([&Bytes::from(removal), &words[1]].into_iter().chain(member).cloned());
+
                 self.queue_write_or_mark_dirty(
                     (removal, &removing),
                     vec![(db, words[1].clone())],
@@ -358,9 +376,11 @@ impl Replica<'_, '_> {
     fn keys_of(&mut self, db: usize, words: &[Bytes]) -> Result<(Vec<DbAndKey>, bool)> {
         let spec = command::lookup(&words[0]).map(command::spec);
         let word = |at: usize| words.get(at).map_or(&[][..], |word| word);
+
         if let Some(found) = spec.and_then(|spec| keys_of(spec, words.len(), word).ok()) {
             return Ok((found.iter().filter_map(|key| Some((db, words.get(key.index)?.clone()))).collect(), true));
         }
+
         let question: Vec<&[u8]> =
             [&b"COMMAND"[..], b"GETKEYS"].into_iter().chain(words.iter().map(|it| &it[..])).collect();
         let Some(Value::Array(keys)) = self.copier.source()?.send_with_retries(0, &Requests::single(&question))?.pop()
@@ -386,6 +406,7 @@ impl Replica<'_, '_> {
         if keys.iter().all(is_ahead) {
             return Ok(());
         }
+
         let is_option = |word: &Bytes, option: &str| word.eq_ignore_ascii_case(option.as_bytes());
         let kind = match (name, words) {
             ("mset", _) | ("set", [_, _, _]) => WriteKind::Replace,
@@ -393,6 +414,7 @@ impl Replica<'_, '_> {
             ("del" | "unlink", _) => WriteKind::Delete,
             _ => WriteKind::Update,
         };
+
         let has_relative_ttl =
             name == "set" && words.iter().skip(3).any(|it| is_option(it, "ex") || is_option(it, "px"));
         // Replay updates and deletes only on keys that this copier wrote. Any other key may belong to another client.
@@ -402,10 +424,12 @@ impl Replica<'_, '_> {
             self.keys.dirty.extend(keys);
             return Ok(());
         }
+
         if batch.db != keys[0].0 {
             self.flush(batch)?;
             batch.db = keys[0].0;
         }
+
         for (db, key) in &keys {
             self.copier.set_written(*db, key, true);
             if kind == WriteKind::Update {
@@ -424,17 +448,20 @@ impl Replica<'_, '_> {
         if writes.is_empty() {
             return Ok(());
         }
+
         let mut replies = self.copier.destination.send_once(db, &requests).unwrap_or_default().into_iter();
         for (keys, kind) in writes {
             let ttls = replies.by_ref().take(if kind == WriteKind::Update { keys.len() } else { 0 });
             let unsure = ttls.filter(|ttl| !matches!(ttl, Value::Integer(-1 | SAFE_REPLAY_TTL_MS_MIN..))).count();
             let has_failed = replies.next().is_none_or(|reply| reply.as_error().is_some());
+
             keys.iter()
                 .for_each(|(db, key)| self.copier.set_written(*db, key, has_failed || kind != WriteKind::Delete));
             if has_failed || unsure > 0 || keys.iter().any(|key| self.keys.dirty.contains(key)) {
                 self.keys.dirty.extend(keys);
             }
         }
+
         self.copier.job.check_no_copier_failed()
     }
 

@@ -196,11 +196,13 @@ impl Report {
         if copied.is_err() && state.copied == 0 {
             return copied;
         }
+
         let keys = |count| counted(count, "key", "keys");
         let seconds = self.began.elapsed().as_secs_f32();
         let libraries = counted(state.libraries.len() as u64, "library", "libraries");
         let mut lines = vec![format!("Copied: {} and {libraries} of functions, in {seconds:.1} s", keys(state.copied))];
         lines.extend((state.writes > 0).then(|| format!("Followed: {}", counted(state.writes, "write", "writes"))));
+
         let skipped = [
             (state.expired, "they had expired"),
             (state.existing, "the destination has them already; --replace replaces them"),
@@ -212,11 +214,14 @@ impl Report {
                 format!("{head}: {}, because {reason} (such as {})", keys(hashes.len() as u64), examples.join(", "))
             }));
         }
+
         if state.different.is_empty() && state.left_out.is_empty() && copied.is_ok() {
             lines.push(format!("Verified: {}, no difference", keys(state.compared)));
         }
+
         // Ignore a closed output: the exit code still reports the result.
         let _ = print_sentences(&(lines.join("\n") + "\n"));
+
         copied?;
         let problem = match (state.left_out.is_empty(), state.different.is_empty()) {
             (true, true) => return Ok(()),

@@ -63,6 +63,7 @@ impl Tracker {
         if keys.is_empty() {
             return Ok(());
         }
+
         let databases = copier.source()?.key_counts_by_db()?.into_iter().chain(copier.destination.key_counts_by_db()?);
         for db in databases.map(|(db, _)| db).collect::<BTreeSet<_>>() {
             for keys in keys.chunks(BATCH_KEYS) {
@@ -70,6 +71,7 @@ impl Tracker {
                 copier.write_keys(db, &dumped)?;
             }
         }
+
         copier.job.report.count_writes(keys.len() as u64);
         Ok(())
     }
@@ -85,10 +87,12 @@ pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
             Err(TransferError::Client(error)) if error.is_transient() => error.to_string(),
             ended => return ended,
         };
+
         job.report.print_unless_repeated(&format!("{} is copied again ({reason}).", source.node));
         if broken.get_or_insert_with(Instant::now).elapsed() > REPLY_TIMEOUT {
             return Err(TransferError::Other(reason));
         }
+
         job.check_not_aborted()?;
         thread::sleep(RETRY_PAUSE);
     }
@@ -98,28 +102,33 @@ pub(super) fn follow(copier: &mut Copier<'_>, source: &Target) -> Result<()> {
 fn copy_and_track_changes(copier: &mut Copier<'_>, tracker: &mut Tracker, source: &Target) -> Result<()> {
     let job = copier.job;
     copier.check_source_has_kept_its_keys()?;
+
     // A cluster invalidates all keys when tracking starts. Consume that message now: if it arrived during the copy, all
     // keys would be copied again.
     thread::sleep(INVALIDATION_WAIT);
     tracker.drain_invalidations()?;
     tracker.is_flushed = true;
+
     loop {
         if std::mem::take(&mut tracker.is_flushed) {
             copier.copy_all(|_| tracker.drain_invalidations())?;
             job.report.begin_following(&source.node);
         }
+
         job.check_no_copier_failed()?;
         let is_last = job.is_stopped.load(Relaxed);
         let began = Instant::now();
         if is_last {
             thread::sleep(INVALIDATION_WAIT);
         }
+
         tracker.drain_invalidations()?;
         if tracker.is_flushed {
             job.report
                 .print_unless_repeated(&format!("{} is copied again, because any key may have changed.", source.node));
             continue;
         }
+
         if is_last {
             // Copy all streams again, because changes of consumer groups cause no invalidation.
             tracker.dirty.append(&mut copier.streams);
@@ -128,6 +137,7 @@ fn copy_and_track_changes(copier: &mut Copier<'_>, tracker: &mut Tracker, source
         if is_last {
             return copier.copy_libraries();
         }
+
         thread::sleep((began.elapsed() * RECOPY_PAUSE_FACTOR).clamp(INVALIDATION_WAIT / 10, INVALIDATION_WAIT));
     }
 }

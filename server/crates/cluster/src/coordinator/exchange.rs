@@ -66,9 +66,11 @@ impl Coordinator {
         {
             io.send(from, CoordinatorMessage::Placement(placement.clone()));
         }
+
         if theirs.ranges.len() != DIGEST_RANGE_COUNT {
             return;
         }
+
         let mine = self.table.digests();
         let differing: Vec<u8> =
             (0..DIGEST_RANGE_COUNT).filter(|at| mine[*at] != theirs.ranges[*at]).map(|at| at as u8).collect();
@@ -87,6 +89,7 @@ impl Coordinator {
                 self.on_row(io, from, row);
             }
         }
+
         let is_newer = |slot: &u16| {
             self.table
                 .row(*slot)

@@ -204,20 +204,24 @@ impl Coordinator {
         let before = std::mem::replace(&mut self.members, MembershipSummary::of(&view, self.me));
         let view_before = std::mem::replace(&mut self.view, view);
         self.publishing.schedule_at(io.now_ms + self.settings.placement_debounce_ms);
+
         // A member that was forgotten returns as one that leaves, until its own info arrives.
         let is_back = view_before.live().any(|it| it.info.is_leaving && self.may_receive_slots(&it.info.identity));
         if self.members == before && !is_back {
             return;
         }
+
         self.delay_replicas_without_quorum(io.now_ms);
         self.publishing.expect_new_placement(io.now_ms + self.settings.placement_wait_ms);
         if self.members.others.iter().any(|node| !before.others.contains(node)) {
             self.thaw.restart_witness_wait(io.now_ms);
         }
+
         self.send_digest_to_new_members(io, &view_before);
         let is_changed = |node: &&Identity| before.standing(node) != self.members.standing(node);
         let changed: Vec<Identity> = self.table.nodes().iter().filter(is_changed).copied().collect();
         self.notify_member_change(io, |node| changed.contains(node));
+
         self.enqueue_all_owned_slots();
         self.flush(io);
     }

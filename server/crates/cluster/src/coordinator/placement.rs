@@ -59,6 +59,7 @@ impl Placement {
         let mut names = BTreeSet::<Identity>::new();
         names.extend(slots.iter().flatten());
         let names = Vec::from_iter(names);
+
         let mut runs: Vec<SlotRun> = Vec::new();
         for (end, nodes) in (1u16..).zip(slots) {
             let nodes: Vec<u16> =
@@ -68,6 +69,7 @@ impl Placement {
                 _ => runs.push(SlotRun { end, nodes }),
             }
         }
+
         Self { number, publisher, nodes: names, runs, run_of_slot: SlotToRunIndex::default() }
     }
 
@@ -134,6 +136,7 @@ impl Placer for BalancedPlacer {
     fn place(&self, members: &[&MemberInfo], table: &SlotTable, replicas: usize) -> Vec<Vec<Identity>> {
         let present = |slot| table.owner(slot).into_iter().chain(table.replicas(slot)).collect();
         let division = memory::plan_by_memory(members, present, replicas);
+
         let candidate = |(info, weight): (&&MemberInfo, u32)| Candidate {
             identity: info.identity,
             weight,
@@ -143,10 +146,12 @@ impl Placer for BalancedPlacer {
         let nodes: Vec<Candidate> = members.iter().zip(division.weights).map(candidate).collect();
         let rows = (0..table.slots()).filter_map(|slot| table.row(slot));
         let placement = place(&nodes, &Holders::of_rows(rows), replicas);
+
         let holders = |slot| {
             if let Some((_, holders)) = division.whole_databases.iter().find(|(of, _)| *of == slot) {
                 return holders.clone();
             }
+
             // Allocate the exact size: with `Vec`'s default growth, the lists of all slots would take 2 MiB.
             let mut holders = Vec::with_capacity(placement.holders(slot).count());
             holders.extend(placement.holders(slot));
@@ -229,6 +234,7 @@ impl Coordinator {
                 // corrected one.
                 self.publishing.expect_new_placement(now_ms + self.settings.placement_wait_ms);
             }
+
             self.placement = Some(placement);
             self.enqueue_all_owned_slots();
             let orphans: Vec<u16> =

@@ -167,6 +167,7 @@ impl Coordinator {
             placement: self.placement.as_ref().map_or(0, |placement| placement.number()),
             ..Progress::default()
         };
+
         let survey = self.placement_diff();
         let me = survey.nodes().iter().position(|node| *node == self.me).map(|place| place as u32);
         for slot in 0..self.settings.slots {
@@ -179,6 +180,7 @@ impl Coordinator {
             let planned = survey.planned_holders(slot).next();
             progress.moving_in += usize::from(planned.is_some() && planned == me && !self.owns(slot));
         }
+
         progress.is_warm = self.table.is_complete() && progress.moving_in == 0 && self.knows_own_share(progress.owned);
         progress
     }

@@ -101,10 +101,12 @@ impl Coordinator {
         if self.reconcile.todo.is_empty() || (self.awaits_placement(io.now_ms) && !self.is_leaving) {
             return;
         }
+
         if io.now_ms >= self.reconcile.handoff_budget_due_ms {
             self.reconcile.handoffs_max = self.handoff_budget_per_tick();
             self.reconcile.handoff_budget_due_ms = io.now_ms + HANDOFF_BUDGET_INTERVAL_MS;
         }
+
         let slots = self.reconcile.todo.list_wrapping_from(self.reconcile.cursor, self.settings.steps_per_tick_max);
         for slot in slots {
             self.reconcile.cursor = slot.wrapping_add(1);
@@ -142,6 +144,7 @@ impl Coordinator {
         let Some(placement) = self.placement.as_ref().filter(|_| is_as_usual) else { return false };
         let mut planned = placement.nodes(slot);
         let Some(owner) = planned.next() else { return false };
+
         let is_replica = |node: &Identity| self.table.replicas(slot).any(|replica| replica == *node);
         if owner == self.me {
             let mut missing = planned.filter(|node| !is_replica(node)).peekable();
@@ -217,6 +220,7 @@ impl Coordinator {
         if self.is_leaving {
             return self.hand_off_for_leave(io, &row, &nodes);
         }
+
         match nodes.first() {
             Some(owner) if self.may_rebalance(&row) => {
                 if *owner == self.me || self.is_unreachable(owner) {
@@ -308,6 +312,7 @@ impl Coordinator {
             self.drop_unplanned_replica(io, row);
             return false;
         }
+
         let has_room = self.can_start_copy_to(io.now_ms, row.slot, &to);
         if has_room {
             self.apply_slot_input(io, row.slot, Input::Replicate(to));
@@ -366,6 +371,7 @@ impl Coordinator {
         let mut wanted: Vec<Identity> = others.take(planned.len().saturating_sub(1)).collect();
         let count = wanted.len();
         wanted.retain(|node| !self.is_unreachable(node));
+
         if wanted.len() < count {
             let can_stand_in =
                 |node: &Identity| self.may_receive_slots(node) && !self.is_unreachable(node) && !wanted.contains(node);

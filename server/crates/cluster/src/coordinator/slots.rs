@@ -87,8 +87,10 @@ impl Coordinator {
         if slot >= self.settings.slots || told.is_some_and(|row| !row.is_well_formed()) {
             return;
         }
+
         let vacant = |told: &Row| Row { epoch: 0, ..Row::first(slot, told.owner, Default::default()) };
         let Some(before) = self.table.row(slot).or_else(|| told.map(vacant)) else { return };
+
         let members = &self.members;
         let context = Context {
             me: self.me,
@@ -107,6 +109,7 @@ impl Coordinator {
             is_whole_database: self.settings.whole_slots.contains(&slot),
             held: io.storage.local_data_state(slot),
         };
+
         let mut row = before.clone();
         let mut state = self.slots.get(slot).clone();
         let was_owner = state.is_owner();
@@ -115,9 +118,11 @@ impl Coordinator {
         self.slots.unproven -= usize::from(state.is_unproven_after_freeze());
         let was_filling = state.copy_targets().to_vec();
         let was_settled = state.is_settled(&before);
+
         let outputs = step(&mut state, &mut row, input, &context);
         self.slots.unproven += usize::from(state.is_unproven_after_freeze());
         self.reconcile.update_copies_per_peer(&was_filling, state.copy_targets());
+
         // Queue the slot for rebalancing if it resumed serving, a copy ended, or its claim was confirmed. These events
         // need not change the row, so comparing the rows is not enough.
         let is_freer =
@@ -125,6 +130,7 @@ impl Coordinator {
         if state.is_serving() && (is_freer || row != before) {
             self.reconcile.enqueue(slot);
         }
+
         self.slots.owned = self.slots.owned + usize::from(state.is_owner()) - usize::from(was_owner);
         self.slots.handoffs = self.slots.handoffs + usize::from(state.is_handing_off()) - usize::from(was_handing_off);
         if was_owner && !state.is_owner() && row.version > 0 {
@@ -134,11 +140,13 @@ impl Coordinator {
         if !was_owner && self.owns(slot) {
             self.pause_handoffs_to_former_owner(io.now_ms, &row);
         }
+
         self.slots.is_urgent |= row.owner != before.owner;
         if row != before {
             self.table.merge(&row);
             io.storage.set_handoff_pending(slot, row.version == 0);
         }
+
         Self::execute_orders(io, slot, &outputs);
         outputs.into_iter().for_each(|output| self.execute_output(io, &row, output));
     }
@@ -162,6 +170,7 @@ impl Coordinator {
             self.slots.states.set(slot, state);
             Some((to, report))
         };
+
         let message = match output {
             Output::Ask(to) => report(to).map(|(to, report)| (to, Message::Ask(report))),
             Output::Answer(to) => report(to).map(|(to, report)| (to, Message::Answer(report))),
@@ -186,6 +195,7 @@ impl Coordinator {
                 return;
             }
         };
+
         if let Some((to, message)) = message {
             self.slots.unsent.entry(to).or_default().push(message);
             self.slots.is_urgent = true;
@@ -219,6 +229,7 @@ impl Coordinator {
             } else {
                 self.table.owner(slot).is_some_and(|owner| is_changed(&owner))
             };
+
             if is_concerned || state.awaits_other_nodes() || state.is_unproven_after_freeze() {
                 self.apply_slot_input(io, slot, Input::Members);
             }
@@ -235,6 +246,7 @@ impl Coordinator {
                 self.apply_slot_input(io, slot, Input::Timer(ms));
             }
         }
+
         for _ in 0..self.settings.slots.div_ceil(TICKS_PER_CHECK_OF_ALL_SLOTS) {
             self.slots.check_cursor = (self.slots.check_cursor + 1) % self.settings.slots;
             if !self.owns(self.slots.check_cursor) {
@@ -261,6 +273,7 @@ impl Coordinator {
                 io.send(to, CoordinatorMessage::Slots(batch));
             }
         }
+
         for rows in self.table.row_batches(std::mem::take(&mut self.slots.changed)) {
             io.broadcast(CoordinatorMessage::Rows(rows));
         }

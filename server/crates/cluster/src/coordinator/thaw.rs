@@ -79,17 +79,20 @@ impl Coordinator {
         if !thaw.holds_requests && self.slots.unproven == 0 {
             return;
         }
+
         let waited_ms = thaw.began_ms.map_or(WITNESS_TIMEOUT_MS, |began_ms| io.now_ms - began_ms);
         // Send nothing if the wait began just now. As long as the cluster thread's heartbeat is overdue, every call
         // into the coordinator counts as a new freeze and restarts the wait. Each would resend all `Fence` messages.
         if waited_ms == 0 {
             return;
         }
+
         if io.now_ms >= thaw.due_ms {
             thaw.due_ms = io.now_ms + waited_ms / 8;
             let silent = self.members.others.iter().filter(|node| !thaw.witnesses.answered.contains(node));
             silent.for_each(|node| io.send(*node, CoordinatorMessage::Fence { round: thaw.round }));
         }
+
         thaw.witnesses.is_overdue = waited_ms >= WITNESS_TIMEOUT_MS;
         if !thaw.witnesses.has_pending_answers(&self.members.others) && thaw.began_ms.take().is_some() {
             thaw.holds_requests = false;

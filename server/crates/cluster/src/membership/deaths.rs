@@ -144,6 +144,7 @@ impl Membership {
                 tracing::debug!(%error, "gossip: a suspicion could not be refuted");
             }
         }
+
         // Any message from this node contains its current incarnation, which refutes the suspicion.
         if let Some(gossip_id) = self.states.get(by.id).map(|state| state.gossip_id)
             && let Err(error) = self.foca.announce(gossip_id, &mut self.runtime)
@@ -192,6 +193,7 @@ impl ReportedDeaths {
         if is_outdated || (is_suspect && dead.freshness() == living.gossip_id.freshness()) {
             return false;
         }
+
         let reported = self.reported.entry(dead.identity.id).or_insert((dead.freshness(), now_ms));
         if reported.0 != dead.freshness() {
             *reported = (dead.freshness(), now_ms);
@@ -207,6 +209,7 @@ impl ReportedDeaths {
             let Some(living) = self.living.get(id).filter(|living| living.gossip_id.freshness() <= *freshness) else {
                 return false;
             };
+
             let is_young = now_ms.saturating_sub(*reported_ms) < suspicion_ms_min;
             let is_same = living.gossip_id.freshness() == *freshness;
             match living.suspect_since_ms.filter(|_| is_same) {

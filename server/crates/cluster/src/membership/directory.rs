@@ -272,6 +272,7 @@ impl MemberStates {
         let (left, died): (Vec<_>, Vec<_>) = dead.partition(|info| info.is_leaving);
         let is_succeeded = |info: &&MemberInfo| left.iter().any(|later| later.replaces(info));
         let succeeded: Vec<NodeId> = died.into_iter().filter(is_succeeded).map(|info| info.identity.id).collect();
+
         let is_over = |(id, state): (&NodeId, &MemberState)| {
             let forget_after_ms = forget_after_ms(infos.get(id), forget_after);
             let is_over =
@@ -279,6 +280,7 @@ impl MemberStates {
             (is_over && !must_keep(id) || succeeded.contains(id)).then_some(*id)
         };
         let over: Vec<NodeId> = self.all.iter().filter_map(is_over).collect();
+
         for id in &over {
             self.all.remove(id);
         }

@@ -108,6 +108,7 @@ impl Membership {
         if self.departure_ticks.is_some() {
             return;
         }
+
         self.advance_clock(now_ms);
         match message {
             Exchange::Digest(theirs) => {
@@ -119,6 +120,7 @@ impl Membership {
             Exchange::Summary(theirs) => self.reply_to_summaries(from, &theirs),
             Exchange::Entries { entries, wanted } => {
                 entries.into_iter().for_each(|entry| self.merge_member_record(entry, true));
+
                 let entries: Vec<MemberRecord> = self
                     .member_records()
                     .into_iter()
@@ -131,6 +133,7 @@ impl Membership {
             }
             Exchange::Suspected { renewal, incarnation } => self.refute_suspicion(from, renewal, incarnation),
         }
+
         self.process_pending_events();
     }
 
@@ -148,6 +151,7 @@ impl Membership {
             };
             self.states.all().filter_map(entry).collect::<Vec<_>>()
         });
+
         let renewal = self.foca.identity().renewal;
         entries.push(MemberRecord { info: self.me.clone(), renewal, dead_for_ms: None });
         entries.sort_unstable_by_key(|entry| entry.info.identity.id);
@@ -161,6 +165,7 @@ impl Membership {
         if check_name_lengths(&info).is_err() {
             return;
         }
+
         let gossip_id = GossipId { identity: info.identity, renewal, bus: without_scope(info.addrs.bus) };
         let (rumour, dead_for_ms) = match dead_for_ms {
             Some(dead_ms) if dead_ms >= forget_after_ms(Some(&info), self.tuning.forget_after) => return,
@@ -172,10 +177,12 @@ impl Membership {
             Some(_) => (FocaMember::down(gossip_id), dead_for_ms),
             None => (FocaMember::alive(gossip_id), None),
         };
+
         self.directory.with(|known| known.insert_if_newer(&info));
         if let Err(error) = self.foca.apply_many(std::iter::once(rumour), is_new, &mut self.runtime) {
             tracing::debug!(%error, "gossip: an entry of a push-pull was rejected");
         }
+
         if let Some(dead_ms) = dead_for_ms
             && info.identity.id != self.me.identity.id
         {

@@ -93,6 +93,7 @@ impl foca::Codec<GossipId> for GossipCodec {
         put_gossip_id(&mut buf, &header.src)?;
         put_if_room(&mut buf, 2, |buf| buf.put_u16(header.src_incarnation))?;
         put_gossip_id(&mut buf, &header.dst)?;
+
         let (kind, third, number) = match &header.message {
             Message::Ping(number) => (0, None, Some(*number)),
             Message::Ack(number) => (1, None, Some(*number)),
@@ -106,6 +107,7 @@ impl foca::Codec<GossipId> for GossipCodec {
             Message::Broadcast => (9, None, None),
             Message::TurnUndead => (10, None, None),
         };
+
         put_if_room(&mut buf, 1, |buf| buf.put_u8(kind))?;
         third.map_or(Ok(()), |third| put_gossip_id(&mut buf, third))?;
         number.map_or(Ok(()), |number| put_if_room(&mut buf, 1, |buf| buf.put_u8(number)))
@@ -116,6 +118,7 @@ impl foca::Codec<GossipId> for GossipCodec {
         let src = get_gossip_id(buf)?;
         let src_incarnation = buf.try_get_u16().map_err(|_| GossipError::TooShort)?;
         let dst = get_gossip_id(buf)?;
+
         let message = match get_u8(buf)? {
             0 => Message::Ping(get_u8(buf)?),
             1 => Message::Ack(get_u8(buf)?),

@@ -98,6 +98,7 @@ impl Membership {
         let rng = StdRng::seed_from_u64(seed);
         let codec = GossipCodec { directory: directory.clone() };
         let foca = Foca::with_custom_broadcast(gossip_id, config, rng, codec, directory.clone());
+
         let mut this = Self {
             foca,
             directory,
@@ -184,6 +185,7 @@ impl Membership {
             }
             return self.process_pending_events();
         }
+
         while let Some(timer) = self.runtime.pop_due_timer() {
             if self.is_timer_of_refuted_suspicion(&timer) {
                 continue;
@@ -192,6 +194,7 @@ impl Membership {
                 tracing::debug!(%error, "gossip: a timer failed");
             }
         }
+
         if now_ms >= self.suspects_due_ms {
             self.states.mark_suspects(self.foca.iter_membership_state(), now_ms);
             // Looking at every member takes time, so it is done less often in a large cluster.
@@ -199,10 +202,12 @@ impl Membership {
             let confirmed = self.directory.with(|known| known.reported_deaths.take_confirmed(now_ms));
             confirmed.into_iter().for_each(|gossip_id| self.declare_dead(gossip_id));
         }
+
         if now_ms >= self.maintenance_due_ms {
             self.maintenance_due_ms = now_ms + MAINTENANCE_INTERVAL_MS;
             self.maintain();
         }
+
         self.process_pending_events();
     }
 
@@ -223,6 +228,7 @@ impl Membership {
         let before = self.me.clone();
         change(&mut self.me);
         self.me.identity = before.identity;
+
         if self.me != before {
             self.me.version = before.version.saturating_add(1);
             self.broadcast(&GossipItem::Info(self.me.clone()));
@@ -234,6 +240,7 @@ impl Membership {
             self.is_stale = true;
             self.gossip_now();
         }
+
         self.process_pending_events();
     }
 
@@ -275,11 +282,13 @@ impl Membership {
                 };
                 self.states.all().filter_map(member).collect::<std::collections::BTreeMap<_, _>>()
             });
+
             members.insert(self.me.identity.id, Member { info: self.me.clone(), health: Health::Alive });
             if members != self.view.members {
                 self.view = Arc::new(View { version: self.view.version + 1, members });
             }
         }
+
         self.view.clone()
     }
 
@@ -308,6 +317,7 @@ impl Membership {
                 std::mem::take(&mut known.refusing)
             });
             refusing.into_iter().for_each(|of| self.on_reported_refusal(of));
+
             if self.runtime.notifications.is_empty() {
                 break;
             }
@@ -315,6 +325,7 @@ impl Membership {
                 self.on_notification(notification);
             }
         }
+
         // A member that forgets this node just as it returns marks it as having left, under a higher version.
         if let Some((generation, version)) = self.directory.with(|known| known.own_version_heard.take())
             && generation == self.me.identity.generation
@@ -323,11 +334,13 @@ impl Membership {
             (self.me.version, self.is_stale) = (version.saturating_add(1), true);
             self.broadcast(&GossipItem::Info(self.me.clone()));
         }
+
         if self.states.take_changed() {
             self.is_stale = true;
             let suspicion_min = gossip::suspicion_timeout(&self.tuning, self.states.live().count() + 1) / 2;
             self.directory.with(|known| known.reported_deaths.refresh(self.states.live(), suspicion_min));
         }
+
         let datagrams = self.runtime.datagrams.drain(..);
         self.outputs.extend(datagrams.map(|(to, payload)| Output::Datagram { to, payload }));
     }
@@ -424,27 +437,32 @@ impl Membership {
             self.keeps_missing_until_ms = now_ms + STEADY_QUORUM_MS.max(3 * suspicion_ms);
         }
         let staying: Vec<NodeId> = missing.filter(|_| now_ms < self.keeps_missing_until_ms).collect();
+
         if self.me.is_leaving {
             // Try to connect to the dead members, to learn whether their processes have ended. The last node to leave
             // saves its keys only in that case: a member that is merely cut off may still be serving.
             let missing = view.standings().filter(|(_, standing)| *standing == Standing::Missing);
             self.outputs.extend(missing.map(|(member, _)| Output::Probe(member.info.identity)));
         }
+
         self.directory.with(|known| {
             self.states.record_refused_connections(|member| known.refusals.has_recent_report(member, now_ms));
             let forgotten =
                 self.states.forget_long_dead(&known.infos, self.tuning.forget_after, now_ms, |id| staying.contains(id));
             forgotten.iter().for_each(|id| drop(known.infos.remove(id)));
         });
+
         let live = self.states.live().count() + 1;
         if live != self.configured_members {
             self.configured_members = live;
             // Cannot fail: foca rejects only changes of settings that are constant here.
             let _ = self.foca.set_config(gossip::foca_config(live, &self.tuning));
         }
+
         self.request_missing_infos();
         self.notify_suspects();
         self.announce_if_isolated();
+
         if now_ms >= self.exchange_due_ms {
             self.exchange_due_ms = now_ms + PUSH_PULL_INTERVAL_MS + self.rng.u64(..PUSH_PULL_INTERVAL_MS / 2);
             if let Some(to) = self.random_live_member() {

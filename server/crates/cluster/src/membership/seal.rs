@@ -187,16 +187,19 @@ impl Sealer {
         if datagram.len() > DATAGRAM_LEN_MAX || sealed.len() < TAG_LEN {
             return Err(SealError::NotGossip);
         }
+
         let number = u64::from_be_bytes(*nonce.last_chunk().ok_or(SealError::NotGossip)?);
         let from = Self::claimed_sender(datagram).ok_or(SealError::NotGossip)?;
         // Check for a replay first, which is cheaper than decryption. Only authentic datagrams advance the window.
         if self.received.get(&from).is_some_and(|received| received.is_seen_or_too_old(number)) {
             return Err(SealError::Repeated);
         }
+
         let nonce = XNonce::from(*nonce);
         let opened =
             self.keys.iter().flat_map(|(_, ciphers)| ciphers).find_map(|cipher| cipher.decrypt(&nonce, sealed).ok());
         let payload = opened.ok_or(SealError::Forged)?;
+
         if self.received.len() >= SENDERS_MAX && !self.received.contains_key(&from) {
             return Err(SealError::Repeated);
         }

@@ -115,6 +115,7 @@ impl Step<'_> {
         let claim = Claim { provisional, ..self.row.claim };
         let epoch = self.row.next_epoch(0, self.context.me);
         let row = Row { epoch, version: 1, claim, ..self.row.clone() };
+
         self.slot.copy_targets().to_vec().into_iter().for_each(|node| self.stop_replicating_to(node));
         self.is_admitted = rival.owner != row.owner && self.context.is_alive(&rival.owner);
         if !matches!(self.freshness_verdict(), Verdict::Serve(_)) {
@@ -173,6 +174,7 @@ impl Step<'_> {
         if !self.context.is_alive(&from) {
             return;
         }
+
         let is_rival = row.owner == from;
         let has_yielded = is_rival && supersedes(row, self.row);
         if let Some(rival) = self.rival().filter(|rival| has_yielded && rival.claim.firm == self.row.claim.firm) {
@@ -181,6 +183,7 @@ impl Step<'_> {
         if !self.slot.is_serving() {
             return;
         }
+
         let is_fed = self.row.replicas.contains(&from) || self.slot.copy_targets().contains(&from);
         if self.owner_state_mut().merged.contains(&(from, theirs.at)) {
             // Ignore a repeated request if the node already receives this slot's data.
@@ -192,10 +195,12 @@ impl Step<'_> {
         } else if is_rival {
             self.out.push(Output::Undone(theirs.writes_missing_from(mine).saturating_sub(theirs.unconfirmed)));
         }
+
         self.mark_out_of_sync(from);
         if !self.merge_changes(from, &theirs, mine) {
             return;
         }
+
         if mine.differing_keys(&theirs).is_some() && (self.row.has_holder(&from) || self.make_room_in_row()) {
             self.remove_from_row(from);
             self.change_row(|row| row.learners.push(from));

@@ -58,6 +58,7 @@ impl Step<'_> {
             // An owner that wins a dispute sends its row before the rival's deletions. Its claim is firm only after them.
             self.slot.has_seen_rival = (self.row.owner, self.row.claim.firm) == (before.owner, before.claim.firm);
         }
+
         let has_new_epoch = before.epoch != self.row.epoch;
         if has_new_epoch {
             self.set_role(Role::Follower);
@@ -68,6 +69,7 @@ impl Step<'_> {
             self.slot.has_timer = false;
             self.tell_storage_to_follow_owner();
         }
+
         if self.data == Some(Data::Whole) && before.replicas.contains(&me) && !self.must_stay_in_sync() {
             self.data = Some(Data::Behind);
         }
@@ -158,22 +160,26 @@ impl Step<'_> {
         if self.has_effects_of_live_successor(mine) {
             return;
         }
+
         let me = self.context.me;
         let have_all_agreed = self
             .nodes_to_ask()
             .iter()
             .all(|node| self.nodes_agreeing_owner_is_dead().iter().any(|(from, _)| from == node));
+
         let is_in_sync =
             |node: &Identity, held: &HeldData| held.data == Data::Whole && self.row.replicas.contains(node);
         let live = self.nodes_agreeing_owner_is_dead().iter().copied().filter(|(node, _)| self.context.is_alive(node));
         let candidates = live.chain([(me, mine)]).filter(|(node, held)| self.is_failover_candidate(node, held.data));
         let place = |node: &Identity| self.row.holders().position(|holder| holder == node);
         let best = candidates.max_by_key(|(node, held)| (is_in_sync(node, held), held.at.seq, Reverse(place(node))));
+
         let has_heard_enough = have_all_agreed || self.slot.waited_ms >= ANSWER_TIMEOUT_MS;
         let is_lagging = self.context.is_lagging;
         let verdict = if is_lagging { Verdict::Flush(StalenessReason::ServedSince) } else { self.freshness_verdict() };
         let keeps_all_keys = is_in_sync(&me, &mine) && matches!(verdict, Verdict::Serve(_));
         let may_go_on = has_heard_enough && (keeps_all_keys || !self.must_wait_for_missing_holder(false));
+
         match best.map(|(best, _)| (best == me && may_go_on, verdict)) {
             Some((true, Verdict::Flush(_))) => self.fail_over(Vec::new(), self.context.start_mode_for_unproven_data()),
             Some((true, Verdict::Serve(_))) => {
@@ -235,6 +241,7 @@ impl Step<'_> {
         if row.owner == me {
             return Some(Vec::new());
         }
+
         let has_handed_off = row.version == 0 && row.replicas.first() == Some(&me);
         let is_led_away = || self.context.held.is_some_and(|held| held.at.epoch > row.epoch);
         let is_amiss = match self.data {

@@ -339,6 +339,7 @@ impl Slot {
             Some(owner) => held.data == Data::Own && owner.rival().is_some_and(|rival| rival.owner == to),
             None => held.data == Data::Behind && row.owner == to,
         };
+
         let changes = if wants_in {
             let list = storage.change_list(row.slot, SENT_CHANGES_MAX)?;
             self.sent_changes = SentChangeList::keep(&list, to, now_ms);
@@ -346,6 +347,7 @@ impl Slot {
         } else {
             self.changes_owed_to(to).filter(|_| row.owner == to).map(|sent| sent.list_at(now_ms))
         };
+
         let live_learners = row.learners.iter().copied().filter(is_alive).collect();
         Some(Report { row: row.clone(), held, is_orphan: self.is_orphan(), live_learners, changes })
     }
@@ -419,11 +421,13 @@ impl Step<'_> {
                 self.advance_follower();
             }
         }
+
         self.slot.lacks_proof &=
             self.data != Some(Data::Nothing) && !matches!(self.freshness_verdict(), Verdict::Serve(_));
         self.drop_sent_changes_if_safe();
         self.slot.has_seen_rival &= self.slot.lacks_proof;
         self.slot.was_waiting_at_freeze &= self.slot.lacks_proof;
+
         match if self.slot.is_owner() { self.nodes_awaited_as_owner() } else { self.nodes_awaited_as_follower() } {
             None => self.restart_wait(),
             Some(_) if self.slot.has_timer => {}
@@ -495,10 +499,12 @@ impl Step<'_> {
             Role::Owner(_) => {
                 self.on_report_as_owner(from, &report);
                 self.dismiss_unwanted_replica(from, &report);
+
                 // Ignore a report that may be from before this node's freeze. The sender will repeat it.
                 if self.freshness_verdict() == Verdict::Wait {
                     return;
                 }
+
                 self.on_rival_report(from, &report, mine.is_some() && self.context.is_alive(&from));
                 if let Some((theirs, mine)) = report.changes.zip(mine) {
                     match theirs.is_without_data() {

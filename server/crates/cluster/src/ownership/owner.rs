@@ -73,10 +73,12 @@ impl Step<'_> {
             merged: before.merged,
             ..OwnerState::default()
         })));
+
         let sent = self.slot.sent_changes.take().filter(|_| !self.data.is_some_and(Data::has_own_changes));
         (*self.row, self.data) = (row, Some(Data::Own));
         self.slot.lacks_proof &= start == EpochStartData::Continued;
         self.update_whether_acks_count();
+
         self.push_storage_order(Order::Own { epoch: self.row.epoch, start, replicas: self.row.replicas.clone() });
         self.out.extend(sent.map(|sent| Output::Order(Order::Merge(sent.list_at(self.context.now_ms)))));
         self.out.push(Output::Broadcast);
@@ -127,12 +129,14 @@ impl Step<'_> {
         if !is_replica && !self.slot.copy_targets().contains(&node) {
             return;
         }
+
         self.stop_replicating_to(node);
         self.out.push(Output::Avoid(node));
         if is_replica {
             self.remove_from_row(node);
             self.row.learners.push(node);
         }
+
         if self.row.has_holder(&node) {
             self.clear_claim_votes();
             self.slot.has_timer = false;
@@ -166,6 +170,7 @@ impl Step<'_> {
             self.remove_from_row(to);
             self.change_row(|row| row.replicas.push(to));
             self.push_storage_order(Order::List(to));
+
             let owner = self.owner_state_mut();
             owner.filling.retain(|node| *node != to);
             // Send `Park` again, so that the new replica reports `CaughtUp`, too. The first `Park` did not cover it,
@@ -229,10 +234,12 @@ impl Step<'_> {
         if !self.slot.knows_rival() {
             self.apply_freshness_verdict();
         }
+
         let fed: Vec<Identity> = self.row.replicas.iter().chain(self.slot.copy_targets()).copied().collect();
         let is_dead = |node: &Identity| !matches!(self.standing(node), Standing::Alive | Standing::Unknown);
         let dead: Vec<Identity> = fed.into_iter().filter(is_dead).collect();
         dead.iter().for_each(|node| self.mark_out_of_sync(*node));
+
         match self.owner_state_mut().wait.clone() {
             Some(ParkReason::Transfer { to, theirs, behind })
                 if behind.is_empty() || self.slot.waited_ms >= CATCH_UP_TIMEOUT_MS =>
@@ -243,6 +250,7 @@ impl Step<'_> {
             Some(ParkReason::Changes(rival)) if self.should_give_up_on_rival(&rival) => self.apply_freshness_verdict(),
             Some(ParkReason::Transfer { .. } | ParkReason::Proof | ParkReason::Changes(_)) | None => {}
         }
+
         if self.slot.is_serving()
             && self.needs_confirmation()
             && self.quorum_agrees_to_claim()
@@ -250,6 +258,7 @@ impl Step<'_> {
         {
             self.confirm_claim();
         }
+
         if self.slot.is_owner() {
             self.update_whether_acks_count();
         }
@@ -263,9 +272,11 @@ impl Step<'_> {
         if may_hand_off {
             return self.hand_off(to);
         }
+
         self.owner_state_mut().wait = None;
         self.restart_wait();
         self.push_storage_order(Order::Unpark);
+
         match theirs {
             Some(theirs) => {
                 self.record_merged(to, theirs.at);
@@ -303,6 +314,7 @@ impl Step<'_> {
         if is_current && report.held.data == Data::Nothing && self.idle_learners().contains(&from) {
             self.remove_from_row(from);
         }
+
         if self.needs_confirmation() {
             let follows = (report.row.claim, report.row.epoch) == (self.row.claim, self.row.epoch) && !report.is_orphan;
             // Count the vote as no if the sender sees a former replica alive that this node considers dead. Just after
@@ -313,6 +325,7 @@ impl Step<'_> {
             // During the recovery this node ignores former replicas that ask to rejoin. If the vote passed now,
             // `confirm_claim` would remove those replicas from the row before they could rejoin.
             let agrees = agrees && self.freshness_verdict() != Verdict::Wait;
+
             let answers = &mut self.owner_state_mut().answers;
             answers.retain(|(node, _)| *node != from);
             answers.push((from, agrees));

@@ -51,6 +51,7 @@ impl<'a> NodesWithRoom<'a> {
         let points: Vec<Point> = ring.points().iter().filter(has_room).copied().collect();
         let count = points.len() as u32;
         let next = (1..count).chain([0]).take(points.len()).collect();
+
         let mut key_use = vec![0; keys.len()];
         let mut open_keys = Vec::new();
         for (key, _) in keys.iter().zip(&room).filter(|(_, room)| **room > 0) {
@@ -60,6 +61,7 @@ impl<'a> NodesWithRoom<'a> {
                 open_keys.push(*key);
             }
         }
+
         Self { points, next, room, keys, open_keys, key_use }
     }
 
@@ -73,6 +75,7 @@ impl<'a> NodesWithRoom<'a> {
         if self.is_empty() {
             return queue;
         }
+
         let mut left = Vec::new();
         let mut excluded = Vec::new();
         let mut heap = BinaryHeap::with_capacity(queue.len());
@@ -86,10 +89,12 @@ impl<'a> NodesWithRoom<'a> {
                 None => left.push(item),
             }
         }
+
         while let Some(Reverse((_, item, point))) = heap.pop() {
             if !items.needs_move(item) {
                 continue;
             }
+
             // Check the node again: since the item was queued, it may have become full, or got another copy of the same
             // slot.
             items.excluded_nodes_or_zones(item, &mut excluded);
@@ -99,11 +104,13 @@ impl<'a> NodesWithRoom<'a> {
                 items.assign_to(item, node);
                 continue;
             }
+
             match self.next_eligible_point(point, &excluded) {
                 Some(point) => heap.push(self.heap_entry(position_of(items.slot(item)), item, point)),
                 None => left.push(item),
             }
         }
+
         left.sort_unstable();
         left
     }
@@ -220,6 +227,7 @@ impl OwnerAssigner<'_> {
         if ownerless.is_empty() {
             return;
         }
+
         let needed: u64 = self.loads.room_per_node(LoadLevel::Least, |_| true).into_iter().map(u64::from).sum();
         let mut spare = (ownerless.len() as u64).saturating_sub(needed);
         for level in [LoadLevel::Least, LoadLevel::Fair, LoadLevel::Ample] {
@@ -235,6 +243,7 @@ impl OwnerAssigner<'_> {
                 false
             });
         }
+
         for level in [LoadLevel::Least, LoadLevel::Fair, LoadLevel::FairUp] {
             ownerless = self.assign_items(ownerless, level, |_| true);
         }
@@ -261,6 +270,7 @@ impl OwnerAssigner<'_> {
         if surplus.is_empty() || self.loads.room_per_node(fill_to, &receivers).iter().all(|room| *room == 0) {
             return;
         }
+
         surplus.retain(|slot| {
             if self.needs_move(*slot)
                 && let Some(replica) = self.emptiest_replica(*slot, fill_to)
@@ -319,15 +329,18 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     if draft.replica_count == 0 {
         return;
     }
+
     let mut loads = Loads::new(shares(&draft.weights, draft.replica_count + 1));
     for owner in draft.owners.iter().filter(|owner| **owner != NO_NODE) {
         loads.add(*owner);
     }
     let owned = loads.clone();
+
     let node_keys = (0..draft.nodes.len() as u16).collect();
     let mut replicas =
         ReplicaAssigner { draft, loads, node_keys, donors_above: LoadLevel::Most, apart: Separation::Nodes };
     replicas.keep_current_replicas();
+
     // Choose new partners (the few nodes that replicate an owner) only if some replicas must move anyway. A change of
     // partners would otherwise copy slots needlessly.
     if replicas.must_move_replicas()
@@ -337,6 +350,7 @@ pub(super) fn choose_replicas(draft: &mut Draft) {
     } else if !replicas.draft.has_zones {
         replicas.loads.cap_overloaded_at_fair_share();
     }
+
     replicas.assign_missing_and_surplus();
     replicas.even_out();
     replicas.separate_zones();
@@ -404,6 +418,7 @@ impl ReplicaAssigner<'_> {
                 self.assign_to(item, node);
             }
         }
+
         for (slot, kept) in crowded {
             self.keep_best(slot, kept);
         }
@@ -436,6 +451,7 @@ impl ReplicaAssigner<'_> {
         let items = 0..self.draft.replicas.len() as u32;
         let count_max = |owner: usize| (partners[owner].part * PARTNER_SHARE_PERCENT_MAX).div_ceil(100);
         let index_of = |owner: usize, node: u16| partners[owner].nodes.iter().position(|partner| *partner == node);
+
         for item in items.clone() {
             let owner = self.owner_of(item);
             let node = self.draft.replicas[item as usize];
@@ -448,6 +464,7 @@ impl ReplicaAssigner<'_> {
                 None => {}
             }
         }
+
         let mut excluded = Vec::new();
         self.apart = Separation::Zones;
         // Visit the slots in a scattered order, so that the owners take turns. Otherwise one owner could fill up a
@@ -455,6 +472,7 @@ impl ReplicaAssigner<'_> {
         let mixed =
             |at: u32| (at / u32::from(SLOTS)) + (at * 6007 % u32::from(SLOTS)) * self.draft.replica_count as u32;
         let order: Vec<u32> = items.map(mixed).collect();
+
         for &item in order.iter().cycle().take(order.len() * 3) {
             let owner = self.owner_of(item);
             let node = self.draft.replicas[item as usize];
@@ -467,6 +485,7 @@ impl ReplicaAssigner<'_> {
                 None if node == NO_NODE || !is_apart(&node) => self.loads.emptiest(free),
                 apart => apart,
             };
+
             // A replica that has to be copied anyway may go anywhere. An existing replica moves only to keep the loads
             // within their bounds.
             let is_better = |best: &u16| {
@@ -476,6 +495,7 @@ impl ReplicaAssigner<'_> {
                     || is_new && self.loads.emptiest([node, *best].into_iter()) != Some(node)
             };
             let Some(best) = best.filter(|best| node == NO_NODE || is_better(best)) else { continue };
+
             index_of(owner, node).into_iter().for_each(|at| counts[owner][at] -= 1);
             index_of(owner, best).into_iter().for_each(|at| counts[owner][at] += 1);
             self.assign_to(item, best);
@@ -544,6 +564,7 @@ impl ReplicaAssigner<'_> {
         if !self.draft.has_zones {
             return;
         }
+
         // Take replicas only from nodes above 90 % of their fair share, so that no node becomes too empty. Repeat until
         // nothing moves, so that the next placement has nothing left to change. The loop ends, because each move leaves
         // fewer replicas that share a zone.

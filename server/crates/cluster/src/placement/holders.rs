@@ -45,6 +45,7 @@ impl Holders {
             nodes.extend(row.replicas.iter().chain([&row.owner]));
             replica_count = replica_count.max(row.replicas.len()).min(REPLICAS_MAX);
         }
+
         let mut placement = Self::new(nodes.into_iter().take(NODES_MAX).collect(), replica_count);
         for row in rows {
             let row = row.borrow();
@@ -58,6 +59,7 @@ impl Holders {
             }
             placement.set(row.slot, owner, &replicas);
         }
+
         placement
     }
 

@@ -61,6 +61,7 @@ pub(crate) fn plan_by_memory(
     let databases =
         if all_have_maxmemory(members) && count > 0 { whole_databases_largest_first(members) } else { Vec::new() };
     let mut free: Vec<u64> = members.iter().map(|member| member.capacity.bytes).collect();
+
     // First reserve memory for the databases that stay, so that a moving database does not displace them.
     let mut chosen: Vec<Vec<usize>> = Vec::new();
     for &(slot, bytes) in &databases {
@@ -74,6 +75,7 @@ pub(crate) fn plan_by_memory(
         kept.iter().for_each(|at| free[*at] = free[*at].saturating_sub(bytes));
         chosen.push(kept);
     }
+
     for (&(slot, bytes), chosen) in databases.iter().zip(&mut chosen) {
         let held = holders(slot);
         while chosen.len() < count {
@@ -88,6 +90,7 @@ pub(crate) fn plan_by_memory(
             chosen.push(best);
         }
     }
+
     let reduced = |(at, weight): (usize, u32)| match members[at].capacity.bytes {
         0 => weight,
         bytes => scale_weight(weight, free[at], bytes),

@@ -116,11 +116,13 @@ impl Draft {
     fn new(mut candidates: Vec<&Candidate>, current: &Holders, replicas_wanted: usize) -> Self {
         candidates.sort_unstable_by_key(|candidate| candidate.identity);
         candidates.truncate(NODES_MAX);
+
         let nodes: Vec<Identity> = candidates.iter().map(|candidate| candidate.identity).collect();
         let on_ring: Vec<_> = candidates.iter().map(|candidate| (candidate.identity.id, candidate.weight)).collect();
         let (zones, has_zones) = assign_zone_numbers(&candidates);
         let replica_count = replicas_wanted.min(nodes.len().saturating_sub(1));
         let (held, has_owner) = current_holders_among(&nodes, current);
+
         Self {
             weights: candidates.iter().map(|candidate| candidate.weight).collect(),
             ring: Ring::new(&on_ring),
@@ -227,12 +229,14 @@ fn group_into_ranges<K: Ord, V: Ord + Copy>(kind: impl Fn(u16) -> K, gets: impl 
     for slot in 0..SLOTS {
         *kinds.entry(kind(slot)).or_default().entry(gets(slot)).or_default() += 1;
     }
+
     let mut gathered: Vec<V> = Vec::with_capacity(usize::from(SLOTS));
     for slot in 0..SLOTS {
         let left = kinds.entry(kind(slot)).or_default();
         let as_before = gathered.last().copied().filter(|value| left.contains_key(value));
         let most = || left.iter().max_by_key(|(value, count)| (**count, Reverse(**value))).map(|(value, _)| *value);
         let value = as_before.or_else(most).unwrap_or_else(|| gets(slot));
+
         if let Some(count) = left.get_mut(&value) {
             *count -= 1;
             if *count == 0 {
@@ -241,5 +245,6 @@ fn group_into_ranges<K: Ord, V: Ord + Copy>(kind: impl Fn(u16) -> K, gets: impl 
         }
         gathered.push(value);
     }
+
     gathered
 }

@@ -43,6 +43,7 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<ReplicaPartners
     if count <= least + 1 {
         return None;
     }
+
     let mean = usize::from(SLOTS).div_ceil(count);
     // Give an owner with many slots more partners, so that each partner's part of its replicas fits on any node.
     let wanted = |owned: u32| (least * (owned as usize + mean / 8) / mean).clamp(least, count - 1);
@@ -50,11 +51,13 @@ pub(super) fn choose(draft: &Draft, loads: &Loads) -> Option<Vec<ReplicaPartners
     let part = |(owned, wanted): (&u32, &usize)| (owned * draft.replica_count as u32).div_ceil(*wanted as u32);
     let all =
         loads.load.iter().zip(&wanted).map(|pair| ReplicaPartners { nodes: Vec::new(), part: part(pair) }).collect();
+
     let mut choice = PartnerChooser { draft, all, loads: loads.clone() };
     choice.keep_current_partners(&wanted);
     for (owner, &wanted) in (0..).zip(&wanted) {
         choice.add_missing_partners(owner, wanted);
     }
+
     // The loop would end by itself, because each replacement moves load from a fuller node to an emptier one. The bound
     // only limits the run time.
     (0..count * least).all(|_| choice.replace_one_partner());
@@ -79,6 +82,7 @@ impl PartnerChooser<'_> {
         let mut counted: Vec<_> =
             pairs.chunk_by(|a, b| a == b).map(|run| (Reverse(run.len() as u32), run[0])).collect();
         counted.sort_unstable();
+
         for (Reverse(held), (owner, node)) in counted {
             let ReplicaPartners { nodes, part } = &self.all[usize::from(owner)];
             // Keep `node` as a partner of `owner` only if it already holds at least half of the replicas that a partner
@@ -104,6 +108,7 @@ impl PartnerChooser<'_> {
         const RECEIVERS_TRIED: usize = 8;
         let mut receivers: Vec<u16> = (0..self.all.len() as u16).collect();
         receivers.sort_by_key(|&node| self.load_percent_with(node, 0));
+
         let best_for = |to: u16| {
             let parts =
                 (0..).zip(&self.all).flat_map(|(owner, of)| of.nodes.iter().map(move |from| (owner, *from, of.part)));
@@ -121,14 +126,17 @@ impl PartnerChooser<'_> {
             // Let a slot's holders share a zone only if `from` has over 110 % of its fair share, and `to` under 90 %.
             let is_forced =
                 |from| self.loads.is_above(from, LoadLevel::Most) && self.loads.is_below(to, LoadLevel::Least);
+
             let possible = parts.filter(helps).filter(|&(owner, from, _)| is_apart(owner, from) || is_forced(from));
             let best =
                 possible.max_by_key(|&(owner, from, _)| (is_apart(owner, from), self.load_percent_with(from, 0)));
             best.map(|(owner, from, _)| (owner, from, to))
         };
+
         let Some((owner, from, to)) = receivers.into_iter().take(RECEIVERS_TRIED).find_map(best_for) else {
             return false;
         };
+
         let partners = &mut self.all[usize::from(owner)];
         partners.nodes.retain(|node| *node != from);
         self.loads.load[usize::from(from)] -= partners.part;

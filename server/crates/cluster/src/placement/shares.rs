@@ -48,6 +48,7 @@ pub(super) fn shares(weights: &[u32], rounds: usize) -> Vec<ShareThresholds> {
     let mut sum: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
     let mut by_weight: Vec<usize> = (0..weights.len()).collect();
     by_weight.sort_by_key(|node| std::cmp::Reverse(weights[*node]));
+
     let mut shares = vec![ShareThresholds([u32::from(SLOTS); 5]); weights.len()];
     for node in by_weight {
         let weight = u128::from(weights[node]);

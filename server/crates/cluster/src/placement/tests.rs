@@ -264,12 +264,14 @@ fn slots_with_the_same_holders_come_in_runs() {
     let bounds = [(2, 2, 2), (3, 6, 8), (4, 12, 30), (5, 20, 70), (10, 90, 600), (50, 2500, 10_000)];
     // The largest size takes too long in an unoptimised build.
     let bounds = if cfg!(debug_assertions) { &bounds[..5] } else { &bounds };
+
     println!("nodes  runs if all start together  if one joins after the other");
     for &(count, together_max, in_turn_max) in bounds {
         let together = place(&equal_weight_nodes(count), &Holders::default(), 1).slot_range_count();
         let in_turn =
             (1..=count).fold(Holders::default(), |placement, count| place(&equal_weight_nodes(count), &placement, 1));
         println!("{count:5}  {together:27}  {:30}", in_turn.slot_range_count());
+
         assert!(together <= together_max, "{together} runs of {count} nodes that start together");
         assert!(
             in_turn.slot_range_count() <= in_turn_max,

@@ -154,6 +154,7 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let Witnesses { known_before, answered, also_frozen, .. } = context.witnesses;
             let has_answered = |node: &Identity| answered.contains(node);
             let has_quorum = answered.len() + 1 >= context.quorum;
+
             // Another node may have taken the slot over while this node was frozen. A failover needs no quorum, so
             // perhaps only the slot's holders (the nodes in its row) know of it. The replies rule that out if they
             // come from the owner, from all other holders, or from a quorum with another holder in it. Any quorum
@@ -162,8 +163,10 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
             let has_ended = |node| !matches!((context.standing)(node), Standing::Alive | Standing::Missing);
             let does_quorum_know = has_quorum && (holders().any(has_answered) || holders().all(has_ended));
             let are_enough = has_answered(&row.owner) || holders().all(has_answered) || does_quorum_know;
+
             let writes_need_quorum = context.policy == PartitionPolicy::Majority;
             let is_irreplaceable = row.owner == context.me && writes_need_quorum && known_before.len() < context.quorum;
+
             // A member that was frozen at the same time may have missed the same writes. So require a reply from a
             // member that was not frozen, unless the silent members were too few to write. Even under `majority` a
             // holder needs only its `write-acks`: it declares the frozen members dead one by one, and writes meanwhile.
@@ -176,9 +179,11 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
                 PartitionPolicy::Majority => context.quorum,
             };
             let is_gap_covered = witnesses().any(|node| silent < needed_to_write || !also_frozen.contains(node));
+
             let is_late = |node| !has_answered(node) && !has_ended(node);
             let expects_late_thaw = may_wait && !also_frozen.is_empty() && known_before.iter().any(is_late);
             let may_learn_more = !(has_quorum && are_enough) || holders().any(is_late);
+
             match is_in_sync {
                 _ if context.witnesses.has_pending_answers(context.others) => Wait,
                 false => Flush(StalenessReason::ServedSince),
@@ -205,6 +210,7 @@ pub fn judge_freshness(facts: FreshnessEvidence<'_>) -> Verdict {
                 Some(header) if header.is_of_stop => Err(StalenessReason::TooOld),
                 Some(_) | None => Err(StalenessReason::NotConfigured),
             };
+
             match proof {
                 Err(doubt) => Flush(doubt),
                 Ok(_) if !is_vacant => Flush(StalenessReason::NotVacant),

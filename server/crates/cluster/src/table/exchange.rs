@@ -71,6 +71,7 @@ impl RowBatch {
                     (batch.nodes.len() - 1) as u16
                 })
             };
+
             let owner = number(row.owner);
             let replicas = row.replicas.iter().map(|replica| number(*replica)).collect();
             let learners = row.learners.iter().map(|learner| number(*learner)).collect();
@@ -111,6 +112,7 @@ impl RowBatch {
                 learners,
             })
         };
+
         let slots = run.slot..run.slot.saturating_add(run.len);
         first().into_iter().flat_map(move |first| slots.clone().map(move |slot| Row { slot, ..first.clone() }))
     }

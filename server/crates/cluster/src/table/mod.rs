@@ -201,6 +201,7 @@ impl SlotTable {
         if row.slot >= self.slots() || !row.is_well_formed() {
             return MergeResult::Stale;
         }
+
         let before = self.row(row.slot);
         match before.as_ref() {
             Some(before) if before == row => return MergeResult::Same,
@@ -210,6 +211,7 @@ impl SlotTable {
         let Some(packed) = self.pack(row) else {
             return MergeResult::Stale;
         };
+
         match &before {
             Some(before) => self.digests.xor_row(self.slots(), before),
             None => self.known += 1,

@@ -171,10 +171,12 @@ fn getuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         reply.null();
         return Ok(());
     };
+
     let flags: Vec<&str> = rules::flags(user).collect();
     let hashes: Vec<String> = rules::password_hashes(user).collect();
     let facts: Vec<SelectorFields> = SelectorFields::of_user(user).collect();
     let Some((root, selectors)) = facts.split_first() else { return Ok(()) };
+
     let write_facts = |ctx: &mut Ctx<'_, '_>, facts: &SelectorFields| {
         let fields = [
             ("commands", &facts.commands),
@@ -187,6 +189,7 @@ fn getuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.reply.bulk(value.as_bytes());
         }
     };
+
     reply.map(7);
     reply.bulk(b"flags");
     reply.set(flags.len());
@@ -195,6 +198,7 @@ fn getuser(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     reply.array(hashes.len());
     hashes.iter().for_each(|hash| reply.bulk(hash.as_bytes()));
     write_facts(ctx, root);
+
     ctx.reply.bulk(b"selectors");
     ctx.reply.array(selectors.len());
     for selector in selectors {
@@ -217,6 +221,7 @@ fn cat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => return Err(too_many_arguments(args)),
     };
+
     ctx.reply.array(names.len());
     names.iter().for_each(|name| ctx.reply.bulk(name.as_bytes()));
     Ok(())
@@ -245,6 +250,7 @@ fn genpass(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
              {GENPASS_BITS_MAX}"
         ))
     })?;
+
     let mut random = vec![0; bits.div_ceil(8)];
     getrandom::fill(&mut random).map_err(|error| CommandError::err(format_args!("no random numbers: {error}")))?;
     let digits: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -257,6 +263,7 @@ fn dryrun(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let settings = ctx.node.settings.load();
     let name = String::from_utf8_lossy(args.get(2));
     let user = settings.users.get(&name).ok_or_else(|| CommandError::err(format_args!("User '{name}' not found")))?;
+
     let words = OwnedArgs::from_parts(args.from(3));
     let words = words.as_args();
     let Some(command) = lookup(words.get(0)).filter(|index| has_no_unknown_subcommand(command::spec(*index), &words))
@@ -264,10 +271,12 @@ fn dryrun(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let name = String::from_utf8_lossy(words.get(0));
         return Err(CommandError::err(format_args!("Command '{name}' not found")));
     };
+
     let call = Call::new(command, &words, ctx.session.db);
     if !call.spec().accepts_arg_count(words.len()) {
         return Err(CommandError::Arity(call.name()));
     }
+
     match user.check(&call) {
         Ok(()) => ctx.reply.ok(),
         Err(denial) => ctx.reply.bulk(denial.detailed_reason(user.name(), &call).as_bytes()),
@@ -295,6 +304,7 @@ fn log(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         3 => usize::try_from(args.integer(2)?).unwrap_or(0),
         _ => return Err(too_many_arguments(args)),
     };
+
     let entries = ctx.node.records.log.newest(count);
     ctx.reply.array(entries.len());
     for entry in &entries {
@@ -309,6 +319,7 @@ fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
     reply.map(10);
     reply.bulk(b"count");
     reply.integer(entry.count as i64);
+
     let texts = [
         ("reason", entry.event.reason.name()),
         ("context", entry.event.context.name()),
@@ -319,10 +330,12 @@ fn write_log_entry(ctx: &mut Ctx<'_, '_>, entry: &LogEntry) {
         reply.bulk(name.as_bytes());
         reply.bulk(text.as_bytes());
     }
+
     reply.bulk(b"age-seconds");
     reply.double(age_ms as f64 / 1000.0);
     reply.bulk(b"client-info");
     reply.bulk(entry.client.as_bytes());
+
     let numbers =
         [("entry-id", entry.id), ("timestamp-created", entry.created_ms), ("timestamp-last-updated", entry.updated_ms)];
     for (name, number) in numbers {

@@ -278,6 +278,7 @@ impl Ctx<'_, '_> {
         if self.ks.is_shielding() && self.spec.flags & (Flags::WRITE | Flags::SHIELDED) == Flags::WRITE {
             self.expire_stale_keys(args);
         }
+
         let reply_from = self.reply.len();
         let changes_before = self.ks.change_count();
         let result = handler(self, args);
@@ -286,6 +287,7 @@ impl Ctx<'_, '_> {
         let changed =
             self.spec.flags.contains(Flags::WRITE) && result.is_ok() && self.ks.change_count() != changes_before;
         has_run(self);
+
         if self.reply.is_truncated() {
             self.replace_oversized_reply(reply_from);
         }
@@ -295,6 +297,7 @@ impl Ctx<'_, '_> {
         if !self.session.is_plain {
             track_read_keys(self.node, self.session, self.spec, args);
         }
+
         if self.ks.records_effects() {
             #[cfg(feature = "testing")]
             if changed {
@@ -305,6 +308,7 @@ impl Ctx<'_, '_> {
             let reply = self.blocked.is_none().then(|| self.reply.buf().get(reply_from..).unwrap_or_default());
             self.ks.commit_effects(changed, verbatim, reply);
         }
+
         if self.ks.is_shielding() {
             self.report_to_shield(args, changed)?;
         }
@@ -351,6 +355,7 @@ impl Ctx<'_, '_> {
         if self.node.hub.has_monitors() {
             self.node.monitor_script_command(self.session, spec, args);
         }
+
         let mut nested = Ctx {
             reply,
             strings: StringReplyWriter(None),
@@ -365,6 +370,7 @@ impl Ctx<'_, '_> {
             blocked: None,
             waiting: BlockingContext::Scripted,
         };
+
         let counted_as = table::counter_index_of(command.index, spec, args);
         let began = timing::is_timed_individually(self.settings, spec).then(std::time::Instant::now);
         let result = nested.run_handler(command.handler, args, |ctx| {
@@ -374,6 +380,7 @@ impl Ctx<'_, '_> {
                 timing::report_if_slow(ctx.node, ctx.settings, ctx.session, spec, args, ns);
             }
         });
+
         self.stats.count_call(counted_as);
         nested.session.client.count_command();
         if let Err(error) = &result {

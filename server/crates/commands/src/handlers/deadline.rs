@@ -56,6 +56,7 @@ impl Ctx<'_, '_> {
             Expiry::After(ttl_ms @ 1..) if self.waiting != BlockingContext::Scripted => ttl_ms.unsigned_abs(),
             _ => return self.deadline_ms(expiry),
         };
+
         let settings = self.settings;
         let percent = match self.named_jitter_percent(key) {
             // No jitter when a value is reloaded near its expiry: the deadlines were spread when the keys were first
@@ -63,6 +64,7 @@ impl Ctx<'_, '_> {
             Some(_) if self.ks.is_being_reloaded_because_due(key) => 0,
             named => named.unwrap_or(settings.ttl_jitter_percent),
         };
+
         let jitter = Jitter { percent, ttl_ms_min: settings.ttl_jitter_min_ms };
         let left_ms = jitter.shorten(ttl_ms, self.rng.u64(..));
         if left_ms < ttl_ms {
@@ -77,6 +79,7 @@ impl Ctx<'_, '_> {
             self.delete_as_expired(key);
             return;
         }
+
         let deadline_ms = self.ks.allowed_deadline_ms(key, Some(deadline_ms)).unwrap_or(deadline_ms);
         if self.ks.records_effects() && self.ks.deadline_ms(key).flatten().is_none_or(|old_ms| deadline_ms < old_ms) {
             self.ks.record_shortened_ttl(key);
@@ -84,6 +87,7 @@ impl Ctx<'_, '_> {
         if self.ks.is_shielding() {
             self.ks.flag_short_first_ttl(key, deadline_ms);
         }
+
         self.ks.set_deadline(key, Some(deadline_ms));
         self.notify_changed(key, EventClass::GENERIC, "expire");
         if self.ks.records_effects() {

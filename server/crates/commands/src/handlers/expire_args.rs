@@ -56,6 +56,7 @@ impl<'a> TtlChange<'a> {
                 at += 1;
                 continue;
             }
+
             let form =
                 ExpireForm::from_option_name(args.get(at)).filter(|_| at + 1 < end).ok_or(CommandError::Syntax)?;
             match change {
@@ -65,6 +66,7 @@ impl<'a> TtlChange<'a> {
             }
             at += 2;
         }
+
         Ok(change)
     }
 }

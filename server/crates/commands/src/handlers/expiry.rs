@@ -47,6 +47,7 @@ fn pexpireat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> CommandResult {
     let condition = ExpireCondition::parse(args, args.len())?;
     let expiry = Expiry::parse(ctx.spec.name, form, args.get(2), ctx.now_ms())?;
+
     let key = ctx.key(args, 1);
     let Some(entry) = ctx.ks.lookup_uncounted(&key, true) else {
         if ctx.deadline_ms(expiry) <= ctx.now_ms() {
@@ -59,10 +60,12 @@ fn set_deadline(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Com
         ctx.reply.integer(0);
         return Ok(());
     };
+
     if !condition.allows_deadline(entry.deadline_ms(), ctx.deadline_ms(expiry)) {
         ctx.reply.integer(0);
         return Ok(());
     }
+
     let deadline_ms = ctx.deadline_ms_for_expire_command(&key, expiry);
     ctx.expire_at(&key, deadline_ms);
     ctx.reply.integer(1);
@@ -113,6 +116,7 @@ impl ExpireCondition {
             };
             *set = true;
         }
+
         if condition.absent && (condition.present || condition.later || condition.earlier) {
             return Err(CommandError::err("NX and XX, GT or LT options at the same time are not compatible"));
         }

@@ -26,6 +26,7 @@ fn fits_in_place(ks: &Keyspace<'_>, spec: &CommandSpec, args: &Args<'_>) -> Opti
     let replaces = |key, new| string_len(key) >= Some(args.len_of(new));
     let number = |at| usize::try_from(args.integer(at).ok()?).ok();
     let pairs = |from| (from..args.len()).step_by(2);
+
     let replaces_fields = |from| {
         let hash = value(1)?.as_typed::<Hash>().ok()?;
         // Of a field that is named twice, the last value counts.
@@ -33,6 +34,7 @@ fn fits_in_place(ks: &Keyspace<'_>, spec: &CommandSpec, args: &Args<'_>) -> Opti
         let old = fields.keys().map(|field| hash.get(field, ks.now_ms()).map(<[u8]>::len)).sum::<Option<usize>>()?;
         Some(fields.values().sum::<usize>() <= old)
     };
+
     Some(match spec.name {
         "set" | "getset" => replaces(1, 2),
         "setex" | "psetex" | "fill" => replaces(1, 3),

@@ -33,6 +33,7 @@ fn pfadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         None => None,
         Some(hll) => Some(hyperloglog::validate(&hll.joined())?),
     };
+
     let has_changed = match encoding {
         // The length of the dense encoding never changes, so no copy is needed.
         Some(HllEncoding::Dense) => add_to_dense_in_place(ctx, &key, elements)?,
@@ -41,6 +42,7 @@ fn pfadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             add_to_copy_and_store(ctx, &key, hll, elements)?
         }
     };
+
     if has_changed {
         ctx.keep_first_ttl_exact(&key);
         ctx.notify_changed(&key, EventClass::STRING, "pfadd");
@@ -73,6 +75,7 @@ fn add_to_copy_and_store<'a>(
     for element in elements {
         has_changed |= hyperloglog::add(&mut hll, element, ctx.settings.hll_sparse_bytes_max)?;
     }
+
     if has_changed {
         ctx.ks.put_string(key, &hll, Ttl::Keep);
     }
@@ -104,6 +107,7 @@ fn estimate_cardinality(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<u64, Com
             }
         }
     }
+
     let (count, was_cached) = match ctx.ks.string_bytes_mut(key)? {
         Some(hll) => hyperloglog::count_and_cache(hll)?,
         None => (0, false),
@@ -145,6 +149,7 @@ fn pfdebug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 2);
     let hll = peek_string(ctx.ks, &key)?.ok_or(CommandError::coded("ERR The specified key does not exist"))?.joined();
     let encoding = hyperloglog::validate(&hll)?;
+
     if args.is(1, "GETREG") {
         let registers = hyperloglog::registers(&hll)?;
         ctx.reply.array(registers.len());
@@ -183,10 +188,12 @@ fn pfselftest(ctx: &mut Ctx<'_, '_>, _args: &Args<'_>) -> CommandResult {
 /// Checks that the dense and sparse encodings give the same estimate, and that it is close to the true count.
 fn check_dense_and_sparse_agree(seed: u64, sparse_bytes_max: usize) -> CommandResult {
     const ENCODINGS_DISAGREE_ERROR: CommandError = CommandError::coded("ERR TESTFAILED dense/sparse disagree");
+
     let mut dense = hyperloglog::create();
     hyperloglog::to_dense(&mut dense)?;
     let mut other = hyperloglog::create();
     let mut checkpoint = 1;
+
     for number in 1..=SELF_TEST_ELEMENTS {
         let element = (number ^ seed).to_le_bytes();
         hyperloglog::add_dense(&mut dense, &element)?;
@@ -194,6 +201,7 @@ fn check_dense_and_sparse_agree(seed: u64, sparse_bytes_max: usize) -> CommandRe
         if number != checkpoint {
             continue;
         }
+
         checkpoint *= 10;
         let count = hyperloglog::count(&dense)?;
         if count != hyperloglog::count(&other)? {

@@ -117,9 +117,11 @@ mod tests {
             strings.bulk(&mut reply, StringRef::Long(&long));
             out
         };
+
         let mut replies = LongReplies::default();
         let mut referring = write(StringReplyWriter(Some(&mut replies)));
         assert_eq!((referring.len(), replies.total_bytes()), (6 + 2 * 10 + 11, 100_000));
+
         replies.copy_into(&mut referring);
         assert_eq!(referring, write(StringReplyWriter(None)));
         assert!(replies.is_empty() && replies.total_bytes() == 0);

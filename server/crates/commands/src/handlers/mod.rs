@@ -71,6 +71,7 @@ pub(crate) fn unknown_command_error(args: &args::Args<'_>) -> CommandError {
     const SHOWN_LEN_MAX: usize = 128;
     let cut = |arg: &[u8], len_max: usize| String::from_utf8_lossy(&arg[..arg.len().min(len_max)]).into_owned();
     let name = cut(args.get(0), SHOWN_LEN_MAX);
+
     let mut shown = String::new();
     for arg in args.from(1) {
         if shown.len() >= SHOWN_LEN_MAX {
@@ -78,6 +79,7 @@ pub(crate) fn unknown_command_error(args: &args::Args<'_>) -> CommandError {
         }
         shown.push_str(&format!("'{}' ", cut(arg, SHOWN_LEN_MAX - shown.len())));
     }
+
     // A command that `rename-command` has removed must not suggest itself.
     let is_other = |known: &&str| !known.eq_ignore_ascii_case(&name);
     let hint = match name.to_ascii_lowercase().as_str() {

@@ -62,6 +62,7 @@ impl<'a> ScanArgs<'a> {
                 return Err(CommandError::Syntax);
             }
         }
+
         Ok(options)
     }
 

@@ -48,6 +48,7 @@ pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut R
     if !session.login.is_authenticated && !settings.users.default_user().allows_login_without_password() {
         return Err(CommandError::NoAuth);
     }
+
     let status = node.cluster.status(&settings);
     let name = settings.cluster.sentinel_name.as_str();
     let servers = usable_members_master_first(&status, &settings);
@@ -61,6 +62,7 @@ pub(crate) fn run(node: &Node, session: &Session, args: &Args<'_>, reply: &mut R
         epoch: status.epoch,
         down_after_ms: settings.cluster.suspicion_ms,
     };
+
     if args.is(0, "sentinel") {
         return sentinel.run_subcommand(args, reply);
     } else if args.is(0, "role") {
@@ -115,6 +117,7 @@ impl EmulatedSentinel<'_> {
         let is_known = args.get(2) == self.name.as_bytes();
         let named = self.servers.first().filter(|_| is_known);
         let named = named.ok_or(CommandError::coded("ERR No such master with that name"));
+
         match (word.as_str(), args.len()) {
             ("get-master-addr-by-name" | "get-primary-addr-by-name", 3) => match named {
                 Ok((_, addr)) => {
@@ -180,12 +183,14 @@ impl EmulatedSentinel<'_> {
             ),
             _ => (id.clone(), "last-hello-message 0 voted-leader ? voted-leader-epoch 0".to_owned()),
         };
+
         let fields = format!(
             "name {name} ip {} port {} runid {id} flags {role} link-pending-commands 0 link-refcount 1 last-ping-sent 0 \
              last-ok-ping-reply 0 last-ping-reply 0 down-after-milliseconds {down_after_ms} {own}",
             addr.host(),
             addr.port()
         );
+
         reply.map(fields.split(' ').count() / 2);
         fields.split(' ').for_each(|word| reply.bulk(word.as_bytes()));
     }

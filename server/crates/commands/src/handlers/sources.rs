@@ -33,6 +33,7 @@ impl<'k> Sources<'k> {
             if !kinds.contains(&value.kind()) {
                 return Err(WrongType);
             }
+
             let next = objects.len();
             let position = if next < DEDUPLICATE_AFTER_SOURCES { next } else { *known.entry(key).or_insert(next) };
             if position == next {

@@ -46,6 +46,7 @@ fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         if watch.keys.contains_key(&DbKeyRef(db, bytes)) {
             continue;
         }
+
         let key = ctx.ks.key(bytes);
         let was_live = ctx.ks.exists(&key);
         if !was_live {
@@ -53,12 +54,14 @@ fn watch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             // watched key, and so abort the transaction.
             ctx.ks.delete_found_expired(&[key]);
         }
+
         let watchers = ctx.ks.shard_mut(key.shard()).watchers.get_or_insert_default();
         let flags = watchers.entry((db, Box::from(bytes))).or_default();
         flags.retain(|flag| !flag.is_abandoned());
         flags.push(watch.flag.clone());
         watch.keys.insert((db, Box::from(bytes)), was_live);
     }
+
     ctx.session.client.facts().watched = watch.keys.len();
     ctx.reply.simple("OK");
     Ok(())

@@ -34,6 +34,7 @@ impl LongDouble {
         if text.len() >= MAX_CHARS {
             return None;
         }
+
         let unsigned = text.strip_prefix(b"-").or(text.strip_prefix(b"+")).unwrap_or(text);
         let magnitude = if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
             X87DoubleExtended::INFINITY
@@ -63,6 +64,7 @@ impl LongDouble {
         if !self.is_finite() {
             return out.extend(if self.0.is_nan() { "nan".to_owned() } else { format!("{sign}inf") }.bytes());
         }
+
         // The number is `mantissa × 2^exponent`.
         let exponent = if self.0.is_zero() { 0 } else { self.0.ilogb() - 63 };
         let mantissa = self.0.abs().scalbn(-exponent).to_u128_r(64, Round::TowardZero, &mut true).value;
@@ -73,6 +75,7 @@ impl LongDouble {
                 scaled.bit(dropped - 1) && (scaled.bit(dropped) || scaled.trailing_zeros() < Some(dropped - 1));
             scaled = (scaled >> dropped) + u8::from(rounds_up);
         }
+
         let digits = format!("{scaled:0width$}", width = PRINTED_DECIMALS + 1);
         let (whole, fraction) = digits.split_at(digits.len() - PRINTED_DECIMALS);
         let sign = if scaled.bits() == 0 { "" } else { sign };
@@ -86,6 +89,7 @@ fn parse_decimal(text: &[u8]) -> Option<X87DoubleExtended> {
         Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
         None => (text, 0),
     };
+
     let number = std::str::from_utf8(number).ok()?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits = [whole, fraction].concat();
@@ -95,6 +99,7 @@ fn parse_decimal(text: &[u8]) -> Option<X87DoubleExtended> {
     if digits.bytes().all(|byte| byte == b'0') {
         return Some(X87DoubleExtended::ZERO);
     }
+
     let exponent = Some(exponent - fraction.len() as i64).filter(|exponent| exponent.abs() <= EXPONENT_MAX)?;
     format!("{digits}e{exponent}").parse().ok().filter(|number: &X87DoubleExtended| number.is_finite_non_zero())
 }
@@ -164,6 +169,7 @@ mod tests {
             (5e-324, "0"),
             (f64::INFINITY, "inf"),
         ];
+
         for (value, expected) in table {
             let mut out = Vec::new();
             LongDouble::from_f64(value).write(&mut out);

@@ -46,6 +46,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     if let Some(value) = parse_hex_f64(text) {
         return Some(value);
     }
+
     let value: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     let named_infinity = value.is_infinite() && text.iter().any(|byte| byte.eq_ignore_ascii_case(&b'n'));
     let out_of_range = (value.is_infinite() && !named_infinity) || (value == 0.0 && has_nonzero_digit(text));
@@ -63,6 +64,7 @@ fn parse_short_integer(text: &[u8]) -> Option<f64> {
     if digits.is_empty() || digits.len() > 15 {
         return None;
     }
+
     let magnitude = digits.iter().try_fold(0u64, |value, &byte| {
         let digit = byte.wrapping_sub(b'0');
         (digit <= 9).then(|| value * 10 + u64::from(digit))
@@ -114,6 +116,7 @@ fn parse_hex_mantissa_and_exponent(hex: &[u8]) -> Option<(u64, i64)> {
     let mut seen_digit = false;
     let mut seen_point = false;
     let mut rest = hex;
+
     while let [byte, tail @ ..] = rest {
         match char::from(*byte).to_digit(16) {
             Some(digit) => {
@@ -131,6 +134,7 @@ fn parse_hex_mantissa_and_exponent(hex: &[u8]) -> Option<(u64, i64)> {
         }
         rest = tail;
     }
+
     if !seen_digit {
         return None;
     }
@@ -215,6 +219,7 @@ fn write_digits(out: &mut Vec<u8>, digits: &[u8], exponent: i32) {
     // Power of ten of the last digit.
     let last = exponent + 1 - count;
     let magnitude = exponent.abs();
+
     if last >= 0 && magnitude < count + 7 {
         out.extend_from_slice(digits);
         out.resize(out.len() + last as usize, b'0');
@@ -268,6 +273,7 @@ mod tests {
         for (text, value) in accepted {
             assert_eq!(parse_i64(text.as_bytes()), Some(value), "{text}");
         }
+
         for text in ["", "-", "+1", "-0", "00", "01", " 1", "1 ", "1.0", "1e3", "0x1", "9223372036854775808"] {
             assert_eq!(parse_i64(text.as_bytes()), None, "{text:?}");
         }
@@ -306,6 +312,7 @@ mod tests {
             ("999999999999999", 999_999_999_999_999.0),
             ("9007199254740993", 9_007_199_254_740_992.0),
         ];
+
         for (text, value) in accepted {
             assert_eq!(parse_f64(text.as_bytes()), Some(value), "{text}");
         }

@@ -201,9 +201,11 @@ impl Rules {
                 Err(at) => rules.insert(at, rule),
             }
         }
+
         for index in 1..rules.len() {
             rules[index].parent = longest_match(&rules[..index], &rules[index].prefix);
         }
+
         let due_window_ms = |rule: &Rule| match rule.options {
             Options { lease_ms: Some(0), .. } => 0,
             Options { early_ms, .. } => early_ms.max(1),

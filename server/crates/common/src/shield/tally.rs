@@ -195,6 +195,7 @@ impl RuleStats {
         if share > 0 && loads.outstanding >= share {
             return false;
         }
+
         let given = &mut loads.given[usize::from(has_token)];
         match given.back_mut() {
             Some((at, count)) if *at == now => *count += 1,
@@ -209,6 +210,7 @@ impl RuleStats {
     pub fn end_load(&self, lease: Lease, end: LoadEnd, lease_ms: u32, now: WrappingTime) {
         let loads = &mut *self.loads.lock();
         loads.forget_expired(lease_ms, now);
+
         // Remove the latest lease recorded at or before `lease.given`. An exact match may not exist: if a key gets two
         // leases within one ms, `give_lease` postdates the second one, but it is recorded here under the real time.
         let mut given = loads.given[usize::from(lease.has_token)].iter_mut().rev();
@@ -216,6 +218,7 @@ impl RuleStats {
             *count -= 1;
             loads.outstanding -= 1;
         }
+
         match end {
             LoadEnd::Loaded => loads.loaded += 1,
             LoadEnd::Fruitless => {}
@@ -313,10 +316,12 @@ impl LoadTimeHistogram {
             }
             _ => ms,
         };
+
         if self.sample_count() >= SAMPLES_MAX || !self.halved_at.is_within(HALF_LIFE_MS, now) {
             self.counts.iter_mut().for_each(|count| *count /= 2);
             self.halved_at = now;
         }
+
         self.counts[bucket as usize] += 1;
         self.longest_ms = self.longest_ms.max(ms);
     }

@@ -40,6 +40,7 @@ pub(super) fn read_advertise(cluster: &mut ClusterSettings, text: &str) -> Resul
     if !is_name && host.parse::<IpAddr>().is_err() || host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
         return Err(format!("'{host}' is neither a host name nor the IP address of a host"));
     }
+
     match (port, bus_port) {
         (None, Some(_)) => return Err("a bus port needs a main port: HOST:PORT@BUSPORT".to_owned()),
         (Some(port), None) if port.checked_add(BUS_OFFSET).is_none() => {
@@ -47,6 +48,7 @@ pub(super) fn read_advertise(cluster: &mut ClusterSettings, text: &str) -> Resul
         }
         _ => {}
     }
+
     (cluster.advertise, cluster.advertised_port, cluster.advertised_bus_port) = (host, port, bus_port);
     Ok(())
 }

@@ -27,6 +27,7 @@ fn read_keep_setting(text: &str) -> Result<EvictionExemptions, String> {
     if text.len() > 64 * 1024 {
         return Err("it is longer than 64kb".to_owned());
     }
+
     let mut keep = EvictionExemptions::default();
     for word in text.split_ascii_whitespace() {
         if word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'-' | b',')) {

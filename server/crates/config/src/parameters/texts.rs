@@ -76,6 +76,7 @@ pub(super) fn read_output_limits(text: &str, mut limits: OutputLimits) -> Result
     if !rest.is_empty() || groups.is_empty() {
         return Err("Wrong number of arguments in buffer limit configuration.".to_owned());
     }
+
     for [class, hard, soft, seconds] in groups {
         let place = match class.to_ascii_lowercase().as_str() {
             "normal" => &mut limits.normal,
@@ -83,6 +84,7 @@ pub(super) fn read_output_limits(text: &str, mut limits: OutputLimits) -> Result
             "pubsub" => &mut limits.pubsub,
             _ => return Err("Invalid client class specified in buffer limit configuration.".to_owned()),
         };
+
         let parsed = (sizes::parse_size(hard), sizes::parse_size(soft), seconds.parse().ok());
         let (Some(hard_bytes), Some(soft_bytes), Some(soft_s)) = parsed else {
             return Err("Error in hard, soft or soft_seconds setting in buffer limit configuration.".to_owned());
@@ -126,6 +128,7 @@ pub(crate) fn read_bind(text: &str, listen: &[SocketAddr]) -> Result<Vec<SocketA
             "::*" => "::",
             host => host,
         };
+
         let mut found: Vec<SocketAddr> = (host, port).to_socket_addrs().into_iter().flatten().collect();
         // As in Redis, bind only a host name's first address, preferring IPv4.
         found.sort_by_key(SocketAddr::is_ipv6);
@@ -135,6 +138,7 @@ pub(crate) fn read_bind(text: &str, listen: &[SocketAddr]) -> Result<Vec<SocketA
             _ => {}
         }
     }
+
     bound.dedup();
     if bound.is_empty() { Err("there must be one address at least".to_owned()) } else { Ok(bound) }
 }

@@ -81,10 +81,12 @@ impl BroadcastQueue {
             *dropped += 1;
             return false;
         }
+
         let begun = frame::begin(frames, kind::PUBLISH, 0);
         Publish { kind, channel, message }.encode(frames);
         // Cannot fail: the size limit of a request is below the size limit of a frame.
         let _ = frame::finish(frames, begun, FRAME_LEN_MAX);
+
         *count += 1;
         self.unsent_bytes.fetch_add(frames.len() - before, Ordering::Relaxed);
         PUBLISHED_BYTES.set(PUBLISHED_BYTES.get() + frames.len() - before);

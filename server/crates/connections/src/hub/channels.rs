@@ -166,6 +166,7 @@ impl Channels {
             subscribers.remove(&client_id);
             subscribers.is_empty()
         };
+
         match kind {
             SubscriptionKind::Channel => {
                 if self.plain.remove_if_mut(name, |_, subscribers| leave(subscribers)).is_some() {
@@ -231,6 +232,7 @@ impl Channels {
         let limit = self.live.pubsub_output_limit();
         // Locked for writing, although nothing changes, so that all subscribers get the messages in the same order.
         let Some(subscribers) = registry.get_mut(channel) else { return 0 };
+
         let mut message = SharedMessage::new(write);
         let mut sent = 0;
         for client in subscribers.values().filter(|client| is_receiver(client)) {

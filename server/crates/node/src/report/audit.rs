@@ -226,6 +226,7 @@ impl Audit {
             if count == 0 {
                 return;
             }
+
             let lost = self.lost.swap(0, Relaxed);
             if lost > 0 {
                 lines.push(to_json_line(&Event::LinesLost { count: lost }));
@@ -233,6 +234,7 @@ impl Audit {
             let path = self.path.lock().clone();
             let text = lines.concat();
             lines.clear();
+
             // Write on another thread, so that a slow disk does not keep this one from accepting connections.
             let written = tokio::task::spawn_blocking(move || write(&path, &text)).await;
             let error = match written {
@@ -240,6 +242,7 @@ impl Audit {
                 Ok(Err(error)) => Some(error.to_string()),
                 Err(error) => Some(error.to_string()),
             };
+
             if let Some(error) = &error {
                 self.lost.fetch_add(count as u64 + lost, Relaxed);
                 if !has_failed {
@@ -310,6 +313,7 @@ mod tests {
             reason: "key",
             object: audit.denied_object_if_enabled("secret"),
         };
+
         audit.add(&command("config|set"));
         audit.add(&denied(&audit));
         settings
@@ -319,6 +323,7 @@ mod tests {
             })
             .unwrap();
         audit.add(&denied(&audit));
+
         assert_eq!(
             flush_and_read_lines(&audit, path).await,
             [

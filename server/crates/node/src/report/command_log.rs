@@ -70,9 +70,11 @@ impl CommandLog {
         if amount < limits.effective_threshold() || spec.flags.contains(Flags::SKIP_SLOWLOG) {
             return;
         }
+
         let time_s = clock::unix_ms() / 1000;
         let args = truncate_and_redact_args(spec, args);
         let (client_addr, client_name) = client();
+
         let mut inner = self.inner.lock();
         let id = inner.next_id;
         inner.next_id += 1;
@@ -113,6 +115,7 @@ fn truncate_and_redact_args(spec: &CommandSpec, args: &Args<'_>) -> Vec<Vec<u8>>
             bytes
         })
         .collect();
+
     if kept < args.len() {
         out.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
     }

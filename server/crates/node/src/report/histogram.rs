@@ -98,12 +98,14 @@ impl Distribution {
         let mut pairs: Vec<(u64, u64)> = Vec::new();
         let mut bucket = 0;
         let mut seen = 0;
+
         for exponent in 0..64 {
             let us = 1_u64 << exponent;
             while bucket < BUCKETS && bucket_upper_bound_ns(bucket) <= us * 1000 + us * 1000 / SUB_BUCKETS {
                 seen += self.counts[bucket];
                 bucket += 1;
             }
+
             if seen > pairs.last().map_or(0, |(_, seen)| *seen) {
                 pairs.push((us, seen));
             }

@@ -44,6 +44,7 @@ impl LatencyMonitor {
         event.max_ms = event.max_ms.max(ms);
         event.sum_ms += ms;
         event.count += 1;
+
         match event.samples.back_mut() {
             Some(last) if last.time_s == time_s => last.ms = last.ms.max(ms),
             _ => {

@@ -63,6 +63,7 @@ pub(super) fn log_thread_body(write: impl Fn(&[u8]) -> io::Result<()>) -> impl F
             std::mem::swap(&mut lines, &mut queue.lines);
             queue.writing_since = Some(Instant::now());
             let dropped = std::mem::take(&mut queue.dropped);
+
             MutexGuard::unlocked(&mut queue, || {
                 // Ignore write errors, such as a full disk: they could not be logged either.
                 let _ = write(&lines);
@@ -70,6 +71,7 @@ pub(super) fn log_thread_body(write: impl Fn(&[u8]) -> io::Result<()>) -> impl F
                     tracing::warn!("{dropped} lines of the log were dropped, because it could not be written in time");
                 }
             });
+
             lines.clear();
             queue.writing_since = None;
             if queue.lines.is_empty() {

@@ -33,12 +33,14 @@ pub fn install(settings: &Settings) -> io::Result<impl FnOnce() + Send + use<>> 
     if has_file {
         open().map_err(|error| io::Error::other(format!("cannot open the logfile {name}: {error}")))?;
     }
+
     let is_terminal = !has_file && if uses_stdout { io::stdout().is_terminal() } else { io::stderr().is_terminal() };
     let writer = log_queue::log_thread_body(move |lines| match (has_file, uses_stdout) {
         (true, _) => open()?.write_all(lines),
         (false, true) => io::stdout().write_all(lines),
         (false, false) => io::stderr().write_all(lines),
     });
+
     let (filter, handle) = reload::Layer::new(level_filter(settings.log_level));
     let registry = tracing_subscriber::registry().with(filter);
     let lines = tracing_subscriber::fmt::layer()
@@ -49,6 +51,7 @@ pub fn install(settings: &Settings) -> io::Result<impl FnOnce() + Send + use<>> 
         LogFormat::Text => registry.with(lines).try_init(),
         LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
     };
+
     if installed.is_ok() {
         // Cannot fail, because only the first installation succeeds.
         let _ = LEVEL_RELOAD_HANDLE.set(handle);

@@ -195,6 +195,7 @@ impl WorkerStats {
                 times.reset();
             }
         }
+
         // `changes` is not reset, because it decides when the next snapshot is due.
         let plain = [
             &self.executed,

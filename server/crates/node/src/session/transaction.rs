@@ -74,6 +74,7 @@ pub fn forget_watch(session: &mut Session, ks: &mut Keyspace<'_>) {
 pub fn end_watch(watch: Watch, ks: &mut Keyspace<'_>) {
     let keys = watch.keys;
     drop(watch.flag);
+
     for (id, _) in keys {
         let key = ks.store().key(id.0, &id.1);
         ks.with_shard(key.shard(), |shard| {

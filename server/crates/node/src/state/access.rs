@@ -54,6 +54,7 @@ impl Node {
     ) {
         let reason = Reason::from(denial);
         let object = denial.denied_name(call);
+
         let audit = &self.records.audit;
         if audit.is_on() {
             audit.add(&audit::Event::Denied {
@@ -64,6 +65,7 @@ impl Node {
                 object: audit.denied_object_if_enabled(&object),
             });
         }
+
         self.add_acl_log_entry(client, Some(running), Event { reason, context, object, user: user.name().to_string() });
     }
 

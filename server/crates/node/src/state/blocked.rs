@@ -153,11 +153,13 @@ impl BlockedCommands {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
         let waiting = Arc::new(BlockedCommand { answer: Mutex::new(Some(sender)), ..waiting });
+
         // A read-only command consumes no element, so the waiters behind it can still be served.
         let takes = command::spec(waiting.command).flags.contains(Flags::WRITE);
         waiting.client.facts().is_blocked = true;
         self.by_ticket.insert(ticket, waiting.clone());
         self.by_client.insert(waiting.client.id, ticket);
+
         for bytes in &waiting.keys {
             let shard = ks.key(bytes).shard();
             ks.shard_mut(shard).waiters.get_or_insert_default().enqueue(
@@ -314,6 +316,7 @@ impl BlockedHandle {
             if !self.are_keys_local(node) && self.withdraw(node) {
                 return Unblocked::Moved;
             }
+
             tokio::select! {
                 biased;
                 answer = &mut self.reply => {

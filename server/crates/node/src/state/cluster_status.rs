@@ -38,6 +38,7 @@ impl Node {
         let present = self.cluster.standalone_status(&self.settings.load());
         (status.problems, status.growth) = (present.problems, present.growth);
         status.evicts = self.memory.evicts();
+
         status.hints.extend(self.settings.load().shield.iter().flat_map(shield_hints::of_rule));
         if self.store.has_evicted_non_cache_data() && self.settings.load().keep.is_empty() {
             status.hints.push(problem(
@@ -54,6 +55,7 @@ impl Node {
                  no longer finds its present keys: expect their loads, and move sessions and other data first",
             ));
         }
+
         let myself = usize::from(status.myself);
         let is_leaving = self.cluster.control.is_leaving();
         if let Some(me) = status.members.get_mut(myself) {

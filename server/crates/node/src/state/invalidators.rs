@@ -38,12 +38,14 @@ impl Node {
             {
                 continue;
             }
+
             let Some(Ok(reports)) = ks.peek(&key).map(|entry| entry.value().as_typed::<Hash>()) else { continue };
             for (field, report) in reports.iter(now_ms).take(REPORTS_MAX) {
                 let FieldDeadline::At(deadline_ms) = reports.deadline(field, now_ms) else { continue };
                 let name = printable(field);
                 let mut parts = report.splitn(2, |byte| *byte == b'\n').map(printable);
                 let raise = |what, remedy| self.cluster.problems.raise(ONGOING_PROBLEM_TTL, what, remedy);
+
                 if deadline_ms < now_ms + REPORT_TTL_MS - SILENCE_MS_MAX {
                     raise(
                         format!("the invalidator {name} has gone silent, so changed rows may delete no keys"),
@@ -51,12 +53,14 @@ impl Node {
                     );
                     continue;
                 }
+
                 if let Some(problem) = parts.next().filter(|problem| !problem.is_empty()) {
                     raise(format!("the invalidator {name} reports: {problem}"), "its log has the remedy");
                 }
                 lines.extend(parts.next().map(|state| format!("the invalidator {name}: {state}")));
             }
         }
+
         *self.survey.invalidators.lock() = lines;
     }
 }

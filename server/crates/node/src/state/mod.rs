@@ -136,15 +136,18 @@ impl Node {
         let _visit = memory.meter_current_thread();
         let settings = SettingsCell::new(settings);
         let hub = hub::PushHub::new(&settings, Box::new(meter::MemoryMeter(memory.clone())));
+
         // Fails harmlessly if another node in this process has already set the hash keys. They must not change while
         // its collections exist.
         let _ = hashing::init_hash_seeds(HashSeeds {
             fast: secure_random_u64(),
             strong: [secure_random_u64(), secure_random_u64()],
         });
+
         let started_ms = clock::unix_ms();
         let records = AccessRecords::new(&settings);
         let cluster = Cluster::new(NodeId(fastrand::u128(..)), started_ms, &settings.load());
+
         let store = Store::new(secure_random_u64());
         let whole = settings.load().cluster.whole_databases;
         if store.database(0) != whole.database(0) {
@@ -152,6 +155,7 @@ impl Node {
         }
         let freeing = memory.clone();
         store.set_disposer(Box::new(move |keys| freeing.free_in_background(keys)));
+
         Arc::new(Self {
             store,
             clients: Clients::new(cluster.identity.id.0 as u64),

@@ -187,6 +187,7 @@ impl StallWatch {
     fn check_for_stall(&mut self, progress: &WorkerProgress, evictions: u64, suspicion_ms: u64) -> bool {
         let workers = progress.workers.lock();
         self.seen.resize(workers.len(), ([0; 2], 0));
+
         let mut looks_max = 0;
         for (WatchedWorker { stats, .. }, (seen, looks)) in workers.iter().zip(&mut self.seen) {
             // Executed commands count as progress, too: under load, a worker's heartbeat timer may fire late.
@@ -195,6 +196,7 @@ impl StallWatch {
             *seen = now;
             looks_max = looks_max.max(*looks);
         }
+
         let still_ms = looks_max * HEARTBEAT_INTERVAL_MS;
         let is_stalled = still_ms > STALL_TIMEOUT_FACTOR * suspicion_ms;
         progress.stalled_ms.store(if is_stalled { still_ms } else { 0 }, Relaxed);
@@ -209,6 +211,7 @@ impl StallWatch {
         if node.activity.is_idle() {
             return self.seen.clear();
         }
+
         let settings = node.settings.load();
         let suspicion_ms = settings.cluster.suspicion_ms;
         // During shutdown the workers stop their heartbeats, which is not a stall.
@@ -216,10 +219,12 @@ impl StallWatch {
             !node.shutdown.is_cancelled()
                 && self.check_for_stall(&node.progress, node.memory.eviction_progress(), suspicion_ms)
         };
+
         // Without replicas, keep gossiping despite a stall: a failover would lose this node's keys.
         if !is_stalled() || settings.cluster.replicas == 0 {
             return;
         }
+
         tracing::error!(
             "a worker has made no progress for {} ms: this node stops gossiping, so that other members take over its \
              slots; SLOWLOG will name the command",
@@ -251,16 +256,19 @@ mod tests {
             beating.iter().for_each(|worker| workers[*worker].beats.add(1));
             watch.check_for_stall(&progress, 0, SUSPICION_MS)
         };
+
         assert!(!look(&[0, 1]));
         for _ in 0..CHECKS_BEFORE_STALL {
             assert!(!look(&[0]));
             assert_eq!(progress.stall_duration(), None);
         }
+
         assert!(look(&[0]));
         assert_eq!(
             progress.stall_duration(),
             Some(Duration::from_millis((CHECKS_BEFORE_STALL + 1) * HEARTBEAT_INTERVAL_MS))
         );
+
         workers[1].executed.add(1);
         assert!(!look(&[0]), "a command ran");
         assert_eq!(progress.stall_duration(), None);

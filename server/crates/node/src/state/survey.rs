@@ -204,6 +204,7 @@ impl Node {
             self.store.sampler().begin_period();
             *periods = [now, periods[0], periods[2]];
         }
+
         let CountersAt(began, before) = periods[1];
         let [hits, misses, evicted] = std::array::from_fn(|at| now.1[at].saturating_sub(before[at]));
         NodeObservation {
@@ -273,6 +274,7 @@ impl Node {
                 load_p50_ms: report.load_p50_ms,
             }
         };
+
         MemberDetails {
             name: settings.node_name(),
             observed: self.collect_advice_stats(),
@@ -312,6 +314,7 @@ impl Node {
     pub fn poll_member_details(&self) -> Option<GatheredDetails> {
         let peers = self.cluster.routing.peers();
         let live = || peers.iter().filter(|peer| !peer.is_dead).map(|peer| peer.identity);
+
         self.survey.drop_expired_details();
         let mut is_new = false;
         let (began, answers) = self
@@ -326,6 +329,7 @@ impl Node {
         if is_new {
             self.survey.send(live(), SurveyMessage::Ask);
         }
+
         let silent: Vec<String> =
             live().filter(|peer| !answers.contains_key(peer)).map(|peer| peer.id.to_string()).collect();
         (silent.is_empty() || began.elapsed() > REPLY_TIMEOUT).then(|| {
@@ -344,6 +348,7 @@ impl Node {
         let settings = self.settings.load();
         let status = self.cluster_status();
         let seed = rondache_peers::own_addrs(&settings).client;
+
         let mut hint = String::new();
         let listen = if seed.ip().is_loopback() {
             let port_max = status.members.iter().map(|member| member.addrs.client.port()).fold(seed.port(), u16::max);
@@ -352,6 +357,7 @@ impl Node {
             hint += " Start it on a machine of its own.";
             format!("{}:{}", if seed.is_ipv4() { "0.0.0.0" } else { "[::]" }, seed.port())
         };
+
         let changes = Vec::from_iter(prerequisites::needed_changes(&settings).map(|problem| problem.remedy));
         if !changes.is_empty() {
             hint += &format!(" First {}. The new node needs the same secret.", changes.join(". Also "));
@@ -361,6 +367,7 @@ impl Node {
         if !settings.tls.listen.is_empty() {
             hint += " Add your flags for TLS.";
         }
+
         let kind = if settings.has_plain_port { "--listen" } else { "--port 0 --tls-listen" };
         let join = prerequisites::seed(&settings);
         let flags =
@@ -377,6 +384,7 @@ impl Node {
         let settings = self.settings.load();
         let observed: Vec<NodeObservation> = gathered.members.iter().map(|member| member.observed).collect();
         let mut advice = Advice::predict(self.cluster_shape(), &observed);
+
         let exempt = settings.ttl_jitter_keys.iter().filter(|rule| rule.options.jitter_percent == 0);
         let kept = settings.keep.prefixes.iter().map(String::as_bytes);
         let (join_flags, join_hint) = self.next_node();
@@ -393,6 +401,7 @@ impl Node {
             join_flags,
             join_hint: &join_hint,
         };
+
         advice.add_families_and_advice(gathered.members.iter().flat_map(|member| &member.families), &reader);
         advice.forecast = Forecast::new(gathered.members.iter().flat_map(|member| &member.expirations), &reader);
         advice.invalidators = gathered.members.iter().flat_map(|member| member.invalidators.clone()).collect();
@@ -428,6 +437,7 @@ impl Node {
             Route::Peer(peer) => self.cluster.routing.peer(peer).ok_or(NO_REPLY_ERROR)?.identity,
             Route::Parked | Route::Down => return Err("The key's slot has no owner at the moment."),
         };
+
         let id = fastrand::u64(..);
         let (sender, answer) = oneshot::channel();
         {
@@ -435,6 +445,7 @@ impl Node {
             lookups.retain(|_, waiting| !waiting.is_closed());
             lookups.insert(id, sender);
         }
+
         self.survey.send([owner], SurveyMessage::LookUp(id, db as u8, name.to_vec()));
         tokio::time::timeout(2 * REPLY_TIMEOUT, answer).await.ok().and_then(Result::ok).ok_or(NO_REPLY_ERROR)
     }

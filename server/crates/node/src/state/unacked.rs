@@ -122,6 +122,7 @@ impl UnackedWrite {
         if self.is_optional {
             return Vec::from_iter(self.without_dropped_replicas(node));
         }
+
         let mut slots = Vec::new();
         for written in std::iter::once(&self.written).chain(&self.others) {
             let (replicas, is_held, is_handed_off) = node.store.with_slot_control(written.slot, |control| {
@@ -129,6 +130,7 @@ impl UnackedWrite {
                 let replicas = if is_held { control.required_ack_positions() } else { Vec::new() };
                 (replicas, is_held, control.was_write_handed_off(written.at))
             });
+
             if !is_held && !is_handed_off {
                 self.is_lost = true;
                 return vec![self];
@@ -136,11 +138,13 @@ impl UnackedWrite {
             if is_handed_off && self.wanted <= 1 {
                 continue;
             }
+
             if !is_handed_off && replicas.len() < self.wanted {
                 node.cluster.awaited.insert(written.slot);
             }
             slots.push((*written, if replicas.is_empty() { self.replicas.clone() } else { replicas }));
         }
+
         Self::group_by_replicas(slots.into_iter(), self.wanted, &self.reply, self.nth)
     }
 
@@ -165,6 +169,7 @@ pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>,
     if unacked.is_empty() {
         return;
     }
+
     let mut now = timer::now();
     let deadline = now + patience;
     let mut lost = Vec::new();
@@ -174,6 +179,7 @@ pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>,
             () = poll_fn(|cx| poll_all_confirmed(node, unacked, cx)) => break,
             () = timer::sleep_until(deadline.min(now + REPLICA_REFRESH_INTERVAL)) => {}
         }
+
         now = timer::now();
         if now >= deadline {
             break;
@@ -181,6 +187,7 @@ pub async fn wait_for_replica_acks(node: &Node, unacked: &mut Vec<UnackedWrite>,
         *unacked = std::mem::take(unacked).into_iter().flat_map(|write| write.refresh_replicas(node)).collect();
         lost.extend(unacked.extract_if(.., |write| write.is_lost));
     }
+
     unacked.append(&mut lost);
 }
 

@@ -51,6 +51,7 @@ impl Node {
             self.check_settings_admit_peers(settings).map_err(CommandError::err)?;
             Ok::<_, CommandError>((before, changed))
         })?;
+
         self.propagate_user_changes(session, &before);
         Ok(changed)
     }
@@ -95,6 +96,7 @@ impl Node {
         if !audit.is_on() {
             return;
         }
+
         let by = session.user_name();
         let client = session.client.addr.to_string();
         match user {
@@ -120,6 +122,7 @@ impl Node {
         if changed.is_empty() {
             return;
         }
+
         let mut listeners = HashMap::new();
         for client in self.clients.all() {
             let Some(name) = client.facts().user.clone().filter(|name| changed.contains(name)) else { continue };
@@ -134,6 +137,7 @@ impl Node {
                 }
             }
         }
+
         if !listeners.is_empty() {
             self.hub.channels.for_each(|kind, name, client| {
                 let user = listeners.get(&client.id);

@@ -83,6 +83,7 @@ pub enum TlsError {
 pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
     let chain = load_chain(settings)?;
     let key = private_key(require_path("tls-key-file", &settings.key_file)?, &settings.key_password.0)?;
+
     // Set the crypto provider explicitly, because the default depends on the other crates in the process.
     let provider = Arc::new(crypto_provider(settings)?);
     let builder = ServerConfig::builder_with_provider(provider.clone());
@@ -90,15 +91,18 @@ pub(super) fn build_server_config(settings: &TlsSettings) -> Result<ServerConfig
     let key = provider.key_provider.load_private_key(key);
     let key =
         key.map_err(|_| TlsError::UnsupportedKey(shell_word(&settings.key_file), shell_word(&settings.cert_file)))?;
+
     let builder = match settings.client_certificates {
         ClientCertPolicy::Ignored => builder.with_no_client_auth(),
         _ => builder.with_client_cert_verifier(Arc::new(client_cert_verifier(settings, provider)?)),
     };
+
     // rustls would compare the keys only for certificates that it accepts itself. That choice is up to the clients.
     let certified = certificate_field(&chain[0], Field::PublicKey);
     if key.public_key().is_some_and(|public| der_contents(&public).next() != certified) {
         return Err(TlsError::KeyCertificateMismatch);
     }
+
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key))));
     // Store no TLS sessions on the server. Clients resume with tickets, which only this configuration can decrypt. So a
     // client cannot resume its session after its CA has been removed.
@@ -202,12 +206,14 @@ pub(super) fn own_certificate_warning(settings: &TlsSettings, advertised: &str) 
     });
     let lacks_names = !certificate.windows(SUBJECT_ALT_NAME.len()).any(|bytes| bytes == SUBJECT_ALT_NAME);
     let cause = refusal_cause(&verdict.err()?.to_string()).or(lacks_names.then_some("has no subjectAltName"))?;
+
     let subject = certificate_field(&certificate, Field::Subject)?;
     let signer = (certificate_field(&certificate, Field::Issuer)? != subject).then(|| authority(settings));
     let name = common_name(subject).unwrap_or_default();
     let mut hosts = vec![advertised, &name, "localhost", "127.0.0.1"];
     hosts.retain(|host| lacks_names && ServerName::try_from(host.trim_start_matches("*.")).is_ok());
     hosts.dedup();
+
     let advice = signing_advice(file, &settings.key_file, signer, &hosts);
     Some(format!("{file}: the certificate {cause}, so strict clients refuse it, such as those in Rust. {advice}"))
 }

@@ -59,5 +59,6 @@ fn evaluate_cipher_list(known: &[Suite], list: &str) -> Vec<SupportedCipherSuite
             }
         }
     }
+
     chosen.into_iter().map(|(suite, _)| suite).collect()
 }

@@ -101,6 +101,7 @@ impl CurrentTls {
         if self.0.lock().as_ref().is_none_or(|loaded| loaded.source == source) {
             return;
         }
+
         let new = LoadedTlsConfig::load(&settings);
         let mut current = self.0.lock();
         let Some(loaded) = current.as_mut().filter(|loaded| is_seen(loaded)) else { return };

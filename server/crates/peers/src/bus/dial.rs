@@ -133,11 +133,13 @@ pub(super) async fn shake_hands(
     let local = credentials.handshake_params();
     let revocation = credentials.revocation_token(&local.key).map_err(HelloError::Refusing)?;
     let dialer = Dialer::new(local, purpose, expected);
+
     // Only a known member gets more time. Otherwise a frozen seed would hold up each round of a node's search for its
     // cluster.
     let limit = if expected.is_some() { credentials.extend_timeout(HANDSHAKE_TIMEOUT) } else { HANDSHAKE_TIMEOUT };
     let (peer, records) =
         timeout(limit, exchange_handshake_frames(&mut stream, dialer)).await.map_err(|_| DialError::Timeout)??;
+
     Ok((
         BusStream::new(stream, records)
             .with_revocation(revocation)
@@ -222,6 +224,7 @@ pub(crate) async fn check_advertised_addr(info: &MemberInfo, credentials: &Crede
         }
         Err(error) => error.to_string(),
     };
+
     Err(format!(
         "{name} advertises {addr} for other nodes, but cannot be reached there ({reason}): let {name} listen \
          on an address that they reach (--listen, or bind), and open that port; behind NAT use --advertise HOST[:PORT]"

@@ -56,6 +56,7 @@ impl HandshakeLimiter {
         let (lease, ended) = oneshot::channel();
         let mut all = self.running.lock();
         all.retain(|handshake| !handshake.lease.is_closed());
+
         if all.len() >= self.len_max {
             let mut counts: HashMap<IpAddr, usize> = HashMap::new();
             all.iter().for_each(|handshake| *counts.entry(handshake.from).or_default() += 1);
@@ -68,6 +69,7 @@ impl HandshakeLimiter {
                 all.remove(at);
             }
         }
+
         all.push_back(Handshake { from, lease });
         ended
     }

@@ -67,6 +67,7 @@ pub(super) async fn run(mut link: Link) {
                 }
             }
         }
+
         // Add jitter, so that nodes do not all reconnect at the same time.
         let share = 0.5 + fastrand::f64() / 2.0;
         sleep(pause.mul_f64(share)).await;
@@ -104,12 +105,14 @@ impl Link {
                 }
             };
             let Some(frame) = frame else { return Ok(()) };
+
             out.clear();
             self.append_to_batch(&mut out, frame);
             while out.len() < WRITE_BATCH_BYTES {
                 let Ok(frame) = self.frames.try_recv() else { break };
                 self.append_to_batch(&mut out, frame);
             }
+
             match timeout(WRITE_TIMEOUT, stream.send(&out)).await {
                 Ok(written) => written?,
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),

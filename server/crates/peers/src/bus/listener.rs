@@ -98,6 +98,7 @@ impl BusListener {
                 accepted = listener.accept() => accepted,
                 Some(_) = tasks.join_next() => continue,
             };
+
             match accepted {
                 Ok((stream, from)) => {
                     let gives_way = self.handshakes.begin(from.ip(), |addr| self.is_member(addr));
@@ -111,6 +112,7 @@ impl BusListener {
                             this.serve(stream, peer).await;
                         }
                     });
+
                     // `handshakes.begin` may have aborted an older handshake to make room. Yield, so that it closes its
                     // socket.
                     yield_now().await;
@@ -193,6 +195,7 @@ impl BusListener {
             };
             stream.send(&to_frame(QUESTION_FRAME_KIND, &answer).ok()?).await.ok()
         });
+
         if !matches!(answered.await, Ok(Some(()))) {
             tracing::debug!("a node closed its connection before the answer");
         }
@@ -207,6 +210,7 @@ impl BusListener {
             // Skip the check of the address: the node is already a member, and rejoins after a partition.
             return Ok(());
         }
+
         let checked = check_advertised_addr(info, &self.credentials).await;
         if let Err(reason) = &checked
             && self.may_log(info.addrs.bus.ip(), None)
@@ -228,6 +232,7 @@ impl BusListener {
             let charge = self.memory.charge_allocations(&mut || message = codec::decode(payload).ok());
             Some(Inbound::Control(from, message?, charge))
         };
+
         loop {
             match reader.next_decoded_by(&mut stream, decode).await {
                 Ok(Some(Some(message))) => {
@@ -291,6 +296,7 @@ impl MessageReader {
                 self.buf.drain(..used);
                 return Ok(Some(message));
             }
+
             self.buf.reserve(16 * 1024);
             if stream.read_buf(&mut self.buf).await? == 0 {
                 return Ok(None);
@@ -331,11 +337,13 @@ async fn accept_handshake(
         send_refusal_and_close(stream, refusal).await;
     }
     let accepted = proven?;
+
     if let Err(refusal) = accepted.check_same_cluster().and_then(|()| gate(accepted.peer())) {
         stream.write_all(&accepted.refuse(refusal.clone())?).await?;
         let _ = stream.shutdown().await;
         return Err(HelloError::Refusing(refusal).into());
     }
+
     let revocation = credentials.revocation_token(accepted.key()).map_err(HelloError::Refusing)?;
     let (peer, answer, records) = accepted.admit()?;
     stream.write_all(&answer).await?;

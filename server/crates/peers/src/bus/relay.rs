@@ -94,17 +94,20 @@ pub(crate) async fn dial_direct_or_relayed(
         }
         std::future::pending().await
     };
+
     let direct = dial(addr, credentials, purpose, Some(to));
     tokio::pin!(direct, detour);
     let connected = tokio::select! {
         connected = &mut direct => connected,
         connected = &mut detour => return (Some(ConnectOutcome::Relayed), Ok(connected)),
     };
+
     let path = match &connected {
         Ok(_) => Some(ConnectOutcome::Direct),
         Err(error) if error.is_network_error() => Some(ConnectOutcome::Silent),
         Err(error) => error.proves_peer_is_gone().then_some(ConnectOutcome::Refused),
     };
+
     if has_others
         && path == Some(ConnectOutcome::Silent)
         && let Ok(connected) = timeout(RELAY_DIAL_TIMEOUT, detour).await

@@ -173,6 +173,7 @@ impl Cipher {
         if self.revoked.as_mut().is_some_and(|revoked| revoked.as_mut().poll(cx).is_ready()) {
             return Poll::Ready(Err(io::Error::other("the connection's secret is no longer valid")));
         }
+
         let room = buf.remaining();
         self.drain_plaintext_into(buf);
         if record::first_complete_record(&self.received).is_some() {
@@ -180,6 +181,7 @@ impl Cipher {
             let used = self.decrypt_records(&received, buf, room)?;
             self.received.extend_from_slice(&received[used..]);
         }
+
         while buf.remaining() == room && room > 0 {
             let has_ended =
                 ready!(CIPHERTEXT_BUFFER.with_borrow_mut(|sealed| self.poll_receive(cx, tcp, sealed, buf)))?;
@@ -206,6 +208,7 @@ impl Cipher {
             // The incomplete record is already as long as the longest valid one.
             return Poll::Ready(Err(io::Error::other(record::BadRecord)));
         }
+
         sealed[..before].copy_from_slice(&self.received);
         let mut read = ReadBuf::new(&mut sealed[before..len_max]);
         ready!(Pin::new(tcp).poll_read(cx, &mut read))?;
@@ -214,6 +217,7 @@ impl Cipher {
             let is_cut_short = before > 0;
             return Poll::Ready(if is_cut_short { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(true) });
         }
+
         let room = buf.remaining();
         let used = self.decrypt_records(&sealed[..len], buf, room)?;
         self.received.clear();
@@ -243,6 +247,7 @@ impl Cipher {
             } else {
                 break;
             };
+
             match opened {
                 Ok(()) => used += record.len(),
                 Err(error) if is_empty => return Err(io::Error::other(error)),
@@ -267,6 +272,7 @@ impl Cipher {
                 let payload = &bytes[taken..bytes.len().min(taken + PAYLOAD_LEN_MAX)];
                 let len = self.records.seal(payload, sealed).map_err(io::Error::other)?;
                 taken += payload.len();
+
                 let sent = match Pin::new(&mut *tcp).poll_write(cx, &sealed[..len]) {
                     Poll::Ready(sent) => sent?,
                     Poll::Pending => 0,
@@ -318,9 +324,11 @@ mod tests {
             versions: VERSIONS,
             key: ClusterKey::new("shop", "secret"),
         };
+
         fn parse(bytes: &[u8]) -> frame::Frame<'_> {
             frame::decode(bytes, HELLO_LEN_MAX).unwrap().unwrap().0
         }
+
         let (accepter, greeting) = Accepter::start(local(1)).unwrap();
         let dialer = Dialer::new(local(2), Purpose::Control, None);
         let (asking, hello) = dialer.on_frame(parse(&greeting)).unwrap();
@@ -342,6 +350,7 @@ mod tests {
         let (mut writer, mut reader) = encrypted_stream_pair().await;
         let mut rng = fastrand::Rng::with_seed(1);
         let all: Vec<u8> = (0..3_000_000).map(|_| rng.u8(..)).collect();
+
         let sent = all.clone();
         let writing = tokio::spawn(async move {
             let mut rest = &sent[..];
@@ -351,6 +360,7 @@ mod tests {
                 rest = later;
             }
         });
+
         let mut got = Vec::new();
         let mut sizes = [1, 100, 4096, 65_536, 300_000].into_iter().cycle();
         while got.len() < all.len() {
@@ -359,6 +369,7 @@ mod tests {
             assert!(len > 0, "it ended after {} bytes", got.len());
             got.extend_from_slice(&buf[..len]);
         }
+
         assert!(got == all);
         writing.await.unwrap();
         assert_eq!(reader.read(&mut [0; 9]).await.unwrap(), 0, "an end is an end");

@@ -121,6 +121,7 @@ async fn listen(
     let addr = listener.local_addr().expect("a bound socket");
     let (view_sender, view_receiver) = watch::channel(view(&[(info(2, 1), Health::Alive), (info(3, 1), Health::Dead)]));
     let (inbound_sender, inbound) = mpsc::channel(16);
+
     let bus = Arc::new(BusListener {
         credentials,
         handshakes: HandshakeLimiter::default(),
@@ -132,6 +133,7 @@ async fn listen(
         refusal_log_limiter: Mutex::new(LogRateLimiter::default()),
         started: Instant::now(),
     });
+
     let task = AbortOnDropHandle::new(tokio::spawn(bus.run(listener)));
     ListeningNode { addr, view: view_sender, inbound, streams, _task: task }
 }
@@ -164,6 +166,7 @@ async fn assert_answers(target: &mut ListeningNode, asker: &Credentials) {
             }
         }
     };
+
     tokio::select! {
         asked = ask(target.addr, asker, Some(node(1)), &question) => {
             assert_eq!(asked.expect("it is answered").1, Answer::NoCluster);
@@ -270,15 +273,18 @@ async fn member_out_of_reach_is_reached_through_another_member() {
     // as during a partition.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let silent = silent.local_addr().expect("a bound socket");
+
     let dialled = dial_member(silent, &credentials(2, "s"), Purpose::Forward, node(1), vec![relay.addr]).await;
     let (mut stream, peer) = dialled.expect("there is a way through the other member");
     assert_eq!(peer.identity, node(1));
+
     stream.send(b"a request").await.expect("it is open");
     let (peer, mut taken) = target.take_stream().await;
     assert_eq!((peer.identity, peer.purpose), (node(2), Purpose::Forward));
     let mut read = [0; 9];
     taken.read_exact(&mut read).await.expect("it arrives");
     assert_eq!(&read, b"a request");
+
     taken.send(b"a reply").await.expect("it is open");
     let mut read = [0; 7];
     stream.read_exact(&mut read).await.expect("it comes back");
@@ -291,6 +297,7 @@ async fn frozen_relay_does_not_hide_one_that_works() {
     let relay = relay_to(target.addr).await;
     let frozen = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let silent = frozen.local_addr().expect("a bound socket");
+
     let mut attempts = JoinSet::new();
     for _ in 0..30 {
         let others = vec![silent, relay.addr];
@@ -301,6 +308,7 @@ async fn frozen_relay_does_not_hide_one_that_works() {
             timeout(HANDSHAKE_TIMEOUT, dialling).await.is_ok_and(|dialled| dialled.is_ok())
         });
     }
+
     assert!(attempts.join_all().await.contains(&true));
 }
 
@@ -323,11 +331,13 @@ async fn only_a_refused_connection_or_another_node_proves_absence() {
     let target = listening_node().await;
     let other = dial(target.addr, &credentials(2, "s"), Purpose::Control, Some(node(9))).await;
     assert!(other.is_err_and(|error| error.proves_peer_is_gone()));
+
     let closed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let addr = closed.local_addr().expect("a bound socket");
     drop(closed);
     let refused = dial(addr, &credentials(2, "s"), Purpose::Control, None).await;
     assert!(refused.is_err_and(|error| error.proves_peer_is_gone()));
+
     let deaf = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let addr = deaf.local_addr().expect("a bound socket");
     let closer = tokio::spawn(async move { drop(deaf.accept().await) });

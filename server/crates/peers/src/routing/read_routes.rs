@@ -49,6 +49,7 @@ impl ReadRoutes {
         let zone_of = |node: &Identity| view.get(node).map_or("", |member| member.info.zone.as_str());
         let my_zone = zone_of(me);
         let is_near = |node: &Identity| !my_zone.is_empty() && zone_of(node) == my_zone;
+
         for slot in 0..table.slots() {
             let replicas: Vec<Identity> = table.replicas(slot).filter(|replica| view.is_alive(replica)).collect();
             let owner = table.owner(slot);

@@ -143,6 +143,7 @@ impl Driver {
         let mut keys = self.credentials.subscribe_to_keyring();
         // Force one update of the secrets that encrypt datagrams: they may have changed before this subscription.
         keys.mark_changed();
+
         if self.sealer.is_none() {
             let mut search =
                 pin!(self.search.clone().join_or_start_cluster(self.credentials.clone(), self.membership.me().clone()));
@@ -157,6 +158,7 @@ impl Driver {
                 }
             }
         }
+
         loop {
             self.process_membership_outputs();
             let due = self.started + Duration::from_millis(self.membership.next_due_ms());
@@ -183,6 +185,7 @@ impl Driver {
                 Some(payloads) = self.reach.next_released_payloads() => payloads.iter().for_each(|held| self.on_gossip_payload(held)),
                 () = sleep_until(due) => {}
             }
+
             // Check the timers after every event, so that they also run in time during a flood of datagrams. Read the
             // waiting datagrams first. Otherwise, on a busy machine, a timer would suspect a member whose reply is
             // already waiting in the socket.
@@ -226,6 +229,7 @@ impl Driver {
         {
             let _ = told.send(());
         }
+
         if now >= self.next_seed_poll_at && self.search.has_addresses() && self.seed_polls.is_empty() {
             self.next_seed_poll_at =
                 now + (self.started.elapsed() / 8).clamp(SEED_POLL_INTERVAL_MIN, SEED_POLL_INTERVAL_MAX);
@@ -234,6 +238,7 @@ impl Driver {
             let addresses = self.ends.addresses.borrow().clone();
             self.seed_polls.spawn(self.search.clone().poll_seeds(self.credentials.clone(), me, view, addresses));
         }
+
         self.reach.report_problems(&self.ends.problems);
         self.count_traffic();
     }
@@ -260,11 +265,13 @@ impl Driver {
                           program's nodes with the newer release";
             self.ends.problems.raise(2 * SEED_POLL_INTERVAL_MAX, refusal, remedy);
         }
+
         if let Some(welcome) = welcome {
             self.add_datagram_keys(&[&[welcome.datagram_key], &welcome.other_keys[..]].concat());
             self.send_datagram_keys_to(&welcome.members);
             self.membership.on_seed_member_list(self.now_ms(), welcome.members);
         }
+
         self.at_seeds = others.iter().map(|other| other.facts.id).collect();
         let Some(own) = self.describe_cluster(false) else { return };
         for addr in left_behind {
@@ -272,17 +279,20 @@ impl Driver {
             let question = Question::Yield(Box::new(own.clone()));
             self.probes.spawn(async move { _ = send_one_way(addr, &credentials, &question).await });
         }
+
         let is_mutual = |other: &ClusterDescription| other.at_seeds.contains(&own.facts.id);
         others.iter().for_each(|other| self.report_foreign_cluster(other.facts.id, "is among this node's seeds"));
         // Merge only into the cluster with the highest priority (largest, then oldest). Otherwise two smaller clusters
         // could merge first, and together outrank the largest one.
         let winner = others.into_iter().max_by_key(ClusterDescription::merge_priority).filter(is_mutual);
+
         // Merge only if all our members support the other cluster's version. That cluster's own check would come too
         // late, because our members drop their cached keys before they ask to join.
         let view = self.membership.view();
         let suits_all =
             |version| view.live().all(|member| version::check_compatible(version, member.info.protocol).is_ok());
         let winner = winner.filter(|winner| winner.version.is_some_and(suits_all));
+
         if let Some(winner) = successor.or(winner.filter(|winner| winner.merge_priority() > own.merge_priority())) {
             // If the channel is full, the next poll of the seeds tries again.
             let _ = self.ends.merges.try_send(ClusterMergeStep::Yield(winner));
@@ -297,6 +307,7 @@ impl Driver {
             (now, now)
         });
         *last = now;
+
         if now - *first < MERGE_WARNING_DELAY {
             return;
         }
@@ -353,6 +364,7 @@ impl Driver {
         if let Err(refusal) = self.credentials.check_peer_allowed(from.ip()) {
             return self.refuse_datagram(from, None, &refusal);
         }
+
         let opened = sealer.open(datagram);
         let counter = match &opened {
             Ok(_) => GossipCount::DatagramsReceived,
@@ -418,6 +430,7 @@ impl Driver {
         let Some(Ok(frame)) = self.datagram_keys_message().map(|keys| to_frame(CONTROL_FRAME_KIND, &keys)) else {
             return;
         };
+
         let view = self.membership.view();
         let lost = members.iter().filter(|it| it.dead_for_ms.is_none() && !view.is_alive(&it.info.identity));
         for MemberRecord { info, .. } in lost.take(ONE_OFF_CONNECTIONS_MAX) {
@@ -496,6 +509,7 @@ impl Driver {
         let (Some(facts), Some(datagram_key)) = (self.credentials.facts(), datagram_key) else {
             return drop(answer.send(if self.search.saved.is_some() { Answer::Returning } else { Answer::NoCluster }));
         };
+
         let reply = match question {
             Question::Introduce { is_seed } => {
                 let other = peer.cluster.filter(|id| is_seed && *id != facts.id);
@@ -573,6 +587,7 @@ impl Driver {
         if self.credentials.check_peer_allowed(to.ip()).is_err() {
             return;
         }
+
         // Do not send to this node's own address: the member there is an earlier run of this node.
         let Some(datagram) = sealer.seal(payload).filter(|_| to != self.membership.me().addrs.bus) else { return };
         // Ignore a failed send. Gossip tolerates lost datagrams.
@@ -580,6 +595,7 @@ impl Driver {
             self.ends.stats.add(GossipCount::DatagramsSent, 1);
             self.ends.stats.add(GossipCount::BytesSent, datagram.len() as u64);
         }
+
         if let Some(member) = self.membership.view().live().find(|member| member.info.addrs.bus == to) {
             self.ends.links.send(member.info.identity, &Control::Datagram(datagram));
         } else if self.probes.len() < ONE_OFF_CONNECTIONS_MAX {
@@ -610,6 +626,7 @@ impl Driver {
             }
             is_new
         });
+
         if has_changed {
             self.reach.set_view(view.clone());
         }

@@ -163,12 +163,14 @@ impl ClusterSearch {
         let began = Instant::now();
         let mut mentioned = None::<Instant>;
         let mut was_refused = false;
+
         loop {
             let seeds = tokio::select! {
                 seeds = resolve(&self.seeds) => seeds,
                 Some(welcome) = self.rejoin_without_seeds(&credentials, &me) => return welcome,
             };
             let mut round = self.run_search_round(seeds, &credentials, &me, own, FORMER_MEMBERS_PER_ROUND, &[]).await;
+
             let clusters = round.members.iter().map(|(_, cluster)| cluster);
             if let Some(best) = clusters.max_by_key(|cluster| (Some(cluster.facts.id) == own, cluster.merge_priority()))
             {
@@ -177,6 +179,7 @@ impl ClusterSearch {
                 }
                 round.found.push(SeedProbeResult::Refusal);
             }
+
             // A member that has refused this node has newer keys and users, also while it restarts.
             was_refused |= round.is_refused;
             if !was_refused && founding.should_start_cluster(me.identity, &round.found) {
@@ -191,6 +194,7 @@ impl ClusterSearch {
                 }
                 return self.start_or_restart_cluster();
             }
+
             let is_answered = round.found.iter().any(|found| {
                 matches!(
                     found,
@@ -202,6 +206,7 @@ impl ClusterSearch {
             } else {
                 (pause * 2).min(SEED_RETRY_BACKOFF_MAX)
             };
+
             // Delay the first warning if the seeds reply but have no cluster yet. They usually form one in a second or
             // two.
             let quiet_since = mentioned.or((is_answered && round.members.is_empty()).then_some(began));
@@ -216,6 +221,7 @@ impl ClusterSearch {
                 let way_out = if may_force { "; --new-cluster founds an empty cluster all the same" } else { "" };
                 tracing::warn!("not in a cluster yet; still trying {} ({troubles}){way_out}", names.join(", "));
             }
+
             sleep(pause.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
         }
     }
@@ -297,6 +303,7 @@ impl ClusterSearch {
     ) -> SearchRound {
         let found = vec![SeedProbeResult::Silence; seeds.troubles.len()];
         let mut round = SearchRound { found, troubles: seeds.troubles, ..SearchRound::default() };
+
         let mut seeds = seeds.addrs;
         // Do not dial a seed that is this node's own address: behind NAT it may be unreachable from here.
         round.found.extend(seeds.extract_if(.., |addr| *addr == me.addrs.bus).map(|_| SeedProbeResult::Itself));
@@ -305,6 +312,7 @@ impl ClusterSearch {
             former.filter(|addr| !seeds.contains(addr) && !known.contains(addr)),
             members_max,
         );
+
         let mut asked = JoinSet::new();
         for addr in seeds.iter().copied().filter(|addr| !known.contains(addr)).chain(former) {
             let credentials = credentials.clone();
@@ -313,11 +321,13 @@ impl ClusterSearch {
                 (addr, is_seed, ask(addr, &credentials, None, &Question::Introduce { is_seed }).await)
             });
         }
+
         while let Some(answered) = asked.join_next().await {
             let Ok((addr, is_seed, answer)) = answered else { continue };
             let is_foreign = |cluster: Option<ClusterId>| !is_seed && cluster != own;
             let stranger =
                 || (SeedProbeResult::ForeignProcess, "a node of another cluster has this address now".to_owned());
+
             let (found, trouble) = match answer {
                 Ok((_, Answer::Introduction(cluster))) if is_foreign(Some(cluster.facts.id)) => stranger(),
                 Ok((_, Answer::Introduction(cluster))) if self.catalog.missed_stop().contains(&cluster.oldest) => {
@@ -355,6 +365,7 @@ impl ClusterSearch {
                 }
                 Err(error) => (classify_dial_error(&error), error.to_string()),
             };
+
             let is_no_member = matches!(found, SeedProbeResult::Nobody | SeedProbeResult::ForeignProcess);
             round.asked.push((addr, is_no_member && !round.left_behind.contains(&addr)));
 
@@ -395,6 +406,7 @@ impl SearchRound {
             let question = Question::Join(id, Box::new(me.clone()));
             asked.spawn(async move { (addr, ask_to_join(addr, &member, &credentials, &question).await) });
         }
+
         let mut joined: Option<JoinResult> = None;
         while let Some(answered) = asked.join_next().await {
             match (answered, &mut joined) {

@@ -194,12 +194,14 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
         memory,
         shutdown,
     } = options;
+
     me.name = truncate_name(&me.name).to_owned();
     me.zone = truncate_name(&me.zone).to_owned();
     let runtime = memory.build_metered_runtime()?;
     let credentials = Arc::new(
         Credentials::new(me.identity, &cluster_name, &secret, admits).with_suspicion_timeout(tuning.suspicion),
     );
+
     let (view_sender, view) = watch::channel(Arc::new(View::default()));
     let (joined_sender, joined) = watch::channel(None);
     let (addresses_sender, addresses) = watch::channel(Default::default());
@@ -210,6 +212,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
     let (merges_sender, merges) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
     let (commands_sender, commands) = mpsc::channel(COMMAND_CHANNEL_CAPACITY);
     let (absent_sender, absent) = mpsc::channel(ABSENT_MEMBER_CHANNEL_CAPACITY);
+
     let net = ClusterNet {
         view: view.clone(),
         joined,
@@ -218,6 +221,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
         credentials: credentials.clone(),
         commands: commands_sender,
     };
+
     let bus = Arc::new(BusListener {
         credentials: credentials.clone(),
         handshakes: HandshakeLimiter::default(),
@@ -229,6 +233,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
         refusal_log_limiter: std::sync::Mutex::default(),
         started: Instant::now(),
     });
+
     let handle = runtime.handle().clone();
     let (udp, tcp) = {
         let _entered = runtime.enter();
@@ -256,6 +261,7 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
         search,
         tuning,
     );
+
     let thread = memory.spawn_metered_thread(
         "cluster",
         Box::new(move || {
@@ -271,5 +277,6 @@ pub fn start(options: Options) -> io::Result<ClusterThreadHandles> {
             runtime.shutdown_background();
         }),
     )?;
+
     Ok(ClusterThreadHandles { net, control, scripts, merges, runtime: handle, thread })
 }

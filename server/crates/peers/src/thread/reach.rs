@@ -173,6 +173,7 @@ impl Reachability {
             } else if !self.view.is_alive(identity) {
                 continue;
             }
+
             if relayed.is_some_and(|at| at.elapsed() < RELAYED_STATE_TTL) {
                 raise(
                     format!("{name} at {addr} is reached only through a third node"),

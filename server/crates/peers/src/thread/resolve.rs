@@ -40,11 +40,13 @@ pub(super) async fn resolve(seeds: &[Seed]) -> ResolvedSeeds {
         };
         (addrs, trouble)
     }));
+
     let mut resolved = ResolvedSeeds::default();
     while let Some(Ok((addrs, trouble))) = lookups.join_next().await {
         resolved.addrs.extend(addrs);
         resolved.troubles.extend(trouble);
     }
+
     resolved.addrs.sort_unstable();
     resolved.addrs.dedup();
     resolved
@@ -70,6 +72,7 @@ async fn srv_targets(name: &str) -> io::Result<Vec<(String, u16)>> {
     let servers: Vec<IpAddr> = values("nameserver").filter_map(|server| server.parse().ok()).collect();
     let searched = values("search").filter(|_| !name.ends_with('.')).map(|domain| format!("{name}.{domain}"));
     let names: Vec<String> = std::iter::once(name.to_owned()).chain(searched).collect();
+
     let mut error = io::Error::other("it has no SRV records");
     for name in &names {
         for server in &servers {
@@ -93,10 +96,12 @@ async fn query_srv_records(server: IpAddr, name: &str) -> io::Result<Vec<(String
     let name = Name::new(name).map_err(io::Error::other)?;
     query.questions.push(Question::new(name, TYPE::SRV.into(), CLASS::IN.into(), false));
     let query = query.build_bytes_vec().map_err(io::Error::other)?;
+
     let mut stream = TcpStream::connect((server, 53)).await?;
     stream.write_all(&[&(query.len() as u16).to_be_bytes(), &query[..]].concat()).await?;
     let mut reply = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut reply).await?;
+
     let records = Packet::parse(&reply).map_err(io::Error::other)?.answers;
     let targets = records.iter().filter_map(|record| match &record.rdata {
         RData::SRV(srv) => Some((format!("{}.", srv.target), srv.port.checked_add(BUS_OFFSET)?)),

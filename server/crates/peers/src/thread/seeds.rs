@@ -147,6 +147,7 @@ impl BootstrapDecider {
             self.rounds = 0;
             return false;
         }
+
         self.rounds += 1;
         let is_behind = found.iter().any(|found| matches!(found, SeedProbeResult::SearchingNode(other) if *other < me));
         self.rounds
@@ -224,6 +225,7 @@ mod tests {
             let mut founding = BootstrapDecider::new(false, Some(3));
             (0..ROUNDS_BEFORE_BOOTSTRAP).any(|_| founding.should_start_cluster(node(1), found))
         };
+
         assert!(!founds(&[
             SeedProbeResult::Itself,
             SeedProbeResult::SearchingNode(node(2)),
@@ -243,6 +245,7 @@ mod tests {
             let mut founding = BootstrapDecider::new(true, Some(5));
             (1..100).find(|_| founding.should_start_cluster(me, found))
         };
+
         assert_eq!(
             rounds(node(1), &[SeedProbeResult::SearchingNode(node(2)), SeedProbeResult::Nobody]),
             Some(ROUNDS_BEFORE_BOOTSTRAP)

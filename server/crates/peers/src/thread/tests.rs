@@ -72,6 +72,7 @@ fn options(id: u128, secret: &str, shutdown: &CancellationToken) -> (Options, So
     let bus = sockets.addr().expect("a bound socket");
     let mut me = info(id, 1000 + id as u64);
     me.addrs.bus = bus;
+
     let options = Options {
         me,
         cluster_name: "shop".to_owned(),
@@ -130,10 +131,12 @@ async fn nodes_join_and_a_crash_is_detected_at_once() {
         other.wait_for_live_members(3).await;
         assert_eq!(other.wait_until_joined().await, first.wait_until_joined().await);
     }
+
     let [second, third] = others;
     let victim = third.me.identity;
     let crashed = std::time::Instant::now();
     crash(third).await;
+
     first.wait_for_view(|view| view.get(&victim).is_some_and(|member| member.health == Health::Dead)).await;
     second.wait_for_view(|view| !view.is_alive(&victim)).await;
     assert!(crashed.elapsed() < Duration::from_secs(5), "{:?}", crashed.elapsed());
@@ -170,14 +173,17 @@ async fn separately_restarted_parts_of_a_cluster_merge() {
         });
         start_node_with(options, &shutdown, bus)
     };
+
     let first = again(1);
     let second = again(2);
     assert_eq!((first.wait_until_joined().await, second.wait_until_joined().await), (facts, facts));
+
     let third = start_node(3, "s", &[first.seed(), second.seed()]);
     let nodes = [first, second, third];
     for node in &nodes {
         node.wait_for_live_members(3).await;
     }
+
     // Watch each node for 2 s, long enough to declare a member dead. All three must stay alive, which shows that they
     // can decrypt each other's datagrams.
     for node in &nodes {
@@ -214,6 +220,7 @@ async fn node_can_join_during_a_flood_of_invalid_datagrams() {
     let first = start_node(1, "s", &[]);
     let bus = first.bus;
     let ended = CancellationToken::new();
+
     // Flood with datagrams under a wrong key. They cost the receiver most, because only decryption exposes them.
     let garbage = Sealer::new(&DatagramKey::new([0; 32]), info(2, 1).identity).seal(&[0; 1300]).expect("a number");
     let floods: Vec<_> = (0..4)
@@ -229,10 +236,12 @@ async fn node_can_join_during_a_flood_of_invalid_datagrams() {
             })
         })
         .collect();
+
     let began = std::time::Instant::now();
     let second = start_node(2, "s", &[first.seed()]);
     second.wait_until_joined().await;
     let joined_after = began.elapsed();
+
     ended.cancel();
     floods.into_iter().for_each(|flood| flood.join().expect("no panic"));
     assert!(joined_after < Duration::from_secs(5), "{joined_after:?}");
@@ -242,11 +251,13 @@ async fn node_can_join_during_a_flood_of_invalid_datagrams() {
 async fn forged_and_foreign_datagrams_are_dropped_and_counted() {
     let first = start_node(1, "s", &[]);
     first.wait_until_joined().await;
+
     let stranger = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let forged = Sealer::new(&DatagramKey::new([0; 32]), info(2, 1).identity).seal(b"you are dead").expect("a number");
     for datagram in [&b"garbage"[..], &forged, &[0; 3000]] {
         stranger.send_to(datagram, first.bus).await.expect("it is sent");
     }
+
     timeout(WAIT_TIMEOUT, async {
         while first.stats.get(GossipCount::DatagramsRefused) < 3 {
             tokio::task::yield_now().await;
@@ -262,11 +273,13 @@ async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seed
     let first = start_node(1, "s", &[]);
     let facts = first.wait_until_joined().await;
     let shutdown = CancellationToken::new();
+
     // The proxy does not listen yet, so the second node cannot reach the first.
     let proxy = tokio::net::TcpSocket::new_v4().unwrap();
     proxy.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let mut saved = SavedMember { info: first.me.clone(), seen_ms: rondache_system::clock::unix_ms() };
     saved.info.addrs.bus = proxy.local_addr().unwrap();
+
     let (mut options, bus) = options(2, "s", &shutdown);
     options.search.saved = Some(SavedCluster {
         name: "shop".to_owned(),
@@ -277,6 +290,7 @@ async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seed
     });
     let second = start_node_with(options, &shutdown, bus);
     second.wait_until_joined().await;
+
     let proxy = proxy.listen(8).unwrap();
     let target = first.bus;
     tokio::spawn(async move {
@@ -285,6 +299,7 @@ async fn node_that_restarted_the_cluster_alone_is_heard_by_a_member_without_seed
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
         }
     });
+
     second.wait_for_live_members(2).await;
     first.wait_for_live_members(2).await;
 }

@@ -38,6 +38,7 @@ pub(super) fn find_advertised_ip(
     if listen.is_none_or(|addr| !addr.ip().is_unspecified()) {
         return Ok(None);
     }
+
     // A node with a secret and peers expects a network. Wait for the network, which may come up after the node.
     let deadline = Instant::now() + NETWORK_TIMEOUT;
     let waits = (!seeds.is_empty() || expects_members) && !settings.cluster.secret.is_empty();
@@ -48,6 +49,7 @@ pub(super) fn find_advertised_ip(
         if found.is_some() || !own.is_empty() || !waits || Instant::now() >= deadline {
             return Ok(found);
         }
+
         if attempt == 0 {
             tracing::warn!(
                 "this machine has no address but loopback: waiting up to {NETWORK_TIMEOUT:?} for its network"
@@ -76,6 +78,7 @@ fn resolve_seeds(seeds: &[Seed], timeout: Duration) -> impl Iterator<Item = Sock
         }
         lookup
     }));
+
     let time_left = move || timeout.saturating_sub(began.elapsed());
     lookups.into_iter().filter_map(move |lookup| lookup.recv_timeout(time_left()).ok()?.ok()).flatten()
 }

@@ -37,6 +37,7 @@ pub(super) async fn run(node: Arc<Node>) {
             () = node.shutdown.cancelled() => return,
             () = ticks.tick() => {}
         }
+
         if !node.activity.is_idle() || count.is_multiple_of(IDLE_TICKS_PER_MEASUREMENT) {
             node.memory.tick();
         }
@@ -44,6 +45,7 @@ pub(super) async fn run(node: Arc<Node>) {
             node.stay_awake();
         }
         node.memory.advance_kept_keys_scan(&node.store, &node.settings.load(), KEPT_KEY_SCAN_STEPS_PER_TICK);
+
         let began = Instant::now();
         while began.elapsed() < TICK && node.may_remove_keys(clock::unix_ms()) && node.memory.lower_limit_one_step() {
             let step_began = Instant::now();

@@ -91,15 +91,18 @@ impl ExpiryRounds {
             if slice.ends_round {
                 break;
             }
+
             let round = started.elapsed();
             if round > patience && slice_len < TIME_SLICE_MAX {
                 patience += SLICE_DOUBLING_INTERVAL;
                 slice_len *= 2;
             }
+
             let is_worthwhile = slice.expired * 10 >= slice.visited;
             let pause = if is_worthwhile { PAUSE_IF_MANY_EXPIRED } else { PAUSE_IF_FEW_EXPIRED };
             tokio::time::sleep(quota::rest_after(slice_len, Priority::Required).max(pause)).await;
         }
+
         if started.elapsed() > TICK {
             node.housekeeping.count_long_round();
         }
@@ -123,6 +126,7 @@ impl ExpiryRounds {
             ..Options::default()
         };
         let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now_ms), options);
+
         let mut slice = TimeSliceOutcome { visited: 0, expired: 0, ends_round: false };
         loop {
             let swept = self.sweeper.step(&mut ks);
@@ -132,12 +136,14 @@ impl ExpiryRounds {
             slice.visited += swept.visited;
             slice.expired += swept.expired;
             slice.ends_round = swept.ends_round;
+
             // Check the time only if the step has visited keys. Otherwise reading the clock would cost more than the
             // step.
             if slice.ends_round || (swept.visited > 0 && started.elapsed() >= slice_len) {
                 break;
             }
         }
+
         blocking::serve_blocked_after_background_work(node, &mut ks);
         for rule in settings.shield.iter() {
             // Stay awake: leases become free when they time out, and blocked clients may be waiting for one.
@@ -147,6 +153,7 @@ impl ExpiryRounds {
             ks.offer_leases_of(rule);
             blocking::serve_blocked_after_background_work(node, &mut ks);
         }
+
         self.stats.add_keyspace_counts(&ks.take_counts());
         let us = started.elapsed().as_micros() as u64;
         node.housekeeping.count_work(us);

@@ -15,9 +15,11 @@ const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Only for a node that has the process to itself. Redis has no such defaults.
 pub fn default_memory_limits_from_container(settings: &mut Settings) {
     let Some(limit) = os::container_memory_limit_bytes().filter(|_| settings.as_redis.is_none()) else { return };
+
     let is_set = |name| settings.cluster.configured.contains(&name);
     let has_maxmemory = is_set("maxmemory");
     let has_clients = is_set("maxmemory-clients");
+
     if !has_maxmemory {
         settings.maxmemory_bytes =
             (limit.saturating_sub(PROCESS_OVERHEAD_BYTES + BUDGET_BYTES_MIN) / 4 * 3).max(limit / 4);
@@ -25,6 +27,7 @@ pub fn default_memory_limits_from_container(settings: &mut Settings) {
     if !has_clients {
         settings.maxmemory_clients = (limit / 10).cast_signed();
     }
+
     tracing::info!(
         "the container's memory limit is {}: maxmemory is {}, and maxmemory-clients is {}",
         human_size(limit),
@@ -53,6 +56,7 @@ pub(super) fn fit_maxclients_to_file_limit(settings: &mut Settings) {
 pub(super) fn report_resource_problems(node: &Node, members: usize) {
     let settings = node.settings.load();
     let raise = |what, remedy| node.cluster.problems.raise(problems::ONGOING_PROBLEM_TTL, what, remedy);
+
     // Per peer and direction: a control link and one for counts of subscribers, plus a forward link and a replication
     // stream for each worker.
     let links = members.saturating_sub(1) * (4 * settings.threads + 4);
@@ -63,6 +67,7 @@ pub(super) fn report_resource_problems(node: &Node, members: usize) {
             "raise the hard limit ('ulimit -n', LimitNOFILE), or lower maxclients",
         );
     }
+
     settings.implausible_size_warnings().for_each(|what| raise(what, "give it a unit, such as 512mb"));
     if node.memory.are_kept_keys_full(&settings) {
         raise(
@@ -70,6 +75,7 @@ pub(super) fn report_resource_problems(node: &Node, members: usize) {
             "let the queues drain, name fewer keys in 'keep', or raise maxmemory",
         );
     }
+
     if disk::oldest_active_write_age() > DISK_WAIT_MAX {
         raise(
             "a write to the disk of 'dir' hangs".to_owned(),
@@ -79,6 +85,7 @@ pub(super) fn report_resource_problems(node: &Node, members: usize) {
     if log_queue::current_write_duration() > DISK_WAIT_MAX {
         raise("a write to the log hangs".to_owned(), "check its disk, or the program that reads it: lines are dropped");
     }
+
     if node.memory.is_capped_by_container() {
         node.cluster.problems.raise(
             problems::ONE_TIME_PROBLEM_TTL,
@@ -86,6 +93,7 @@ pub(super) fn report_resource_problems(node: &Node, members: usize) {
             "that passes if values have changed their size; otherwise raise the limit, or lower maxmemory-clients",
         );
     }
+
     let fits = |limit: u64| {
         (1..=limit.saturating_sub(PROCESS_OVERHEAD_BYTES).max(limit / 4)).contains(&settings.maxmemory_bytes)
     };

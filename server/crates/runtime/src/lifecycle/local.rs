@@ -61,12 +61,14 @@ impl LocalNode {
         if !self.may_run(name) {
             return false;
         }
+
         let visit = self.node.memory.meter_current_thread();
         let mut call_context = self.idle_contexts.lock().pop().unwrap_or_else(|| CallContext::new(&self.node));
         // If a command has panicked, its `CallContext` is discarded, because its state may be inconsistent.
         let outcome = call_context.run(&self.node, request);
         let has_panicked = outcome.is_none();
         let is_answered = outcome.unwrap_or(true) && !call_context.reply.starts_with(b"-MOVED ");
+
         let (call_context, visit) = match is_answered {
             // Pause metering while copying, so that the caller's buffer does not count as the node's memory.
             true => {
@@ -76,6 +78,7 @@ impl LocalNode {
             }
             false => (call_context, visit),
         };
+
         if !has_panicked {
             self.return_to_pool(call_context);
         }
@@ -138,6 +141,7 @@ impl CallContext {
         self.parser.set_limits(limits);
         self.parser.restart();
         worker.runner.tools.scratch.clear();
+
         let session = &mut self.session;
         let parser = &mut self.parser;
         let reply = &mut self.reply;
@@ -154,6 +158,7 @@ impl CallContext {
             (worker.runner.run(node, session, input, reply, BatchMode::Alone), false)
         };
         node.hub.tracking.flush_bcast_invalidations();
+
         let is_whole = from == request.len() && !was_remote;
         (!matches!(end, BatchEnd::Close) || session.modes.closes)
             .then_some(is_whole && matches!(end, BatchEnd::Drained | BatchEnd::Flush))

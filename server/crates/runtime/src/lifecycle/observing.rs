@@ -35,6 +35,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
     let node = node.clone();
     let memory = node.memory.clone();
     let runtime = memory.build_metered_runtime()?;
+
     let mut observer = ConsoleStatsCollector {
         size: None,
         counters: Counters::of(&node),
@@ -44,6 +45,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
     };
     observer.tick(&node);
     observer.update_console(&node, clock::unix_ms());
+
     let mut inbox = node.survey.open_inbox();
     let run = async move {
         let mut ports = JoinSet::new();
@@ -53,6 +55,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
             ports
                 .spawn(async { served.await.inspect_err(|error| tracing::error!(%error, "the admin port is closed")) });
         }
+
         let mut ticks = node.activity.ticks(sample::TICK);
         loop {
             tokio::select! {
@@ -63,6 +66,7 @@ pub(super) fn spawn(node: &Arc<Node>, sockets: Vec<TcpListener>) -> io::Result<t
             }
         }
     };
+
     memory.spawn_metered_thread("admin", move || runtime.block_on(run))
 }
 
@@ -124,6 +128,7 @@ impl ConsoleStatsCollector {
         if std::mem::replace(&mut self.size, size) != size {
             node.reset_advice_stats();
         }
+
         let empty_bytes = node.startup_bytes();
         let whole_share = if limit_bytes > 0 { node.store.share_of_whole_databases() } else { 0.0 };
         let rooms = ScenarioSize::ALL.map(|size| {
@@ -132,6 +137,7 @@ impl ConsoleStatsCollector {
         });
         let policy = sampler_policy_for(settings.maxmemory_policy);
         node.store.sampler().tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
+
         if self.status_checked_at.elapsed() >= STATUS_INTERVAL {
             self.status_checked_at = Instant::now();
             self.update_console(node, now_ms);
@@ -158,10 +164,12 @@ impl ConsoleStatsCollector {
             let avalanche_loads_per_s = self.scan_sampled_keys(node, now_ms).unwrap_or(pulse.avalanche_loads_per_s);
             pulse = RecentTraffic { avalanche_loads_per_s, ..self.counters.traffic_since(&before) };
         }
+
         pulse.observed = node.collect_advice_stats();
         node.survey.publish_pulse(pulse);
         node.survey.drop_expired_details();
         node.check_invalidators();
+
         let status = node.cluster.status(&node.settings.load());
         self.history.record_status_changes(&status, now_ms);
         if is_step {

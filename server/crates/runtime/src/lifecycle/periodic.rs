@@ -49,29 +49,34 @@ pub(super) async fn sample_rates(node: Arc<Node>) {
     let mut before = (Instant::now(), [0; 3]);
     let mut samples = [[0; 3]; RATE_SAMPLE_COUNT];
     let mut turn = 0;
+
     loop {
         tokio::select! {
             biased;
             () = node.shutdown.cancelled() => return,
             () = ticks.tick() => {}
         }
+
         let now = Instant::now();
         let totals = [
             node.stats.sum(|worker| worker.executed.get()),
             node.stats.sum(|worker| worker.bytes_in.get()),
             node.stats.sum(|worker| worker.bytes_out.get()),
         ];
+
         // Any traffic keeps the node from going idle, not only executed commands: published messages and long arguments
         // fill buffers, too.
         if totals != before.1 {
             node.stay_awake();
         }
+
         let elapsed_us = now.duration_since(before.0).as_micros().max(1) as u64;
         // After a reset of the counters the difference would be negative. The rate is unknown then, and counts as 0.
         samples[turn % RATE_SAMPLE_COUNT] =
             std::array::from_fn(|index| totals[index].saturating_sub(before.1[index]) * 1_000_000 / elapsed_us);
         before = (now, totals);
         turn += 1;
+
         for (index, rate) in [&node.rates.commands, &node.rates.bytes_in, &node.rates.bytes_out].iter().enumerate() {
             rate.store(samples.iter().map(|sample| sample[index]).sum::<u64>() / RATE_SAMPLE_COUNT as u64, Relaxed);
         }

@@ -21,9 +21,11 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
     let mut after = after.clone();
     load_and_validate_settings(&mut after).map_err(|error| error.to_string())?;
     node.check_settings_admit_peers(&after).map_err(|refusal| refusal.to_string())?;
+
     let changed = parameters::all().filter(|parameter| !parameter.is_in_catalog());
     let changed = changed.filter(|parameter| parameter.get(before) != parameter.get(&after));
     let (fixed, live): (Vec<&Parameter>, Vec<_>) = changed.partition(|parameter| parameter.is_fixed);
+
     let users = node.settings.update(|settings| {
         let cluster = settings.cluster.clone();
         for parameter in &live {
@@ -32,6 +34,7 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
         settings.cluster.check_secret_change_from(&cluster)?;
         Ok::<_, String>(settings.users.clone())
     })?;
+
     for parameter in live {
         let value = if parameter.is_secret { "(redacted)".to_owned() } else { parameter.get(&after) };
         tracing::info!(parameter = parameter.name, value, "a setting was changed");
@@ -42,6 +45,7 @@ pub fn reload(node: &Node, before: &Settings, after: &Settings) -> Result<(), St
     for parameter in fixed {
         tracing::warn!("'{}' has changed, but applies only after a restart", parameter.name);
     }
+
     node.cluster.catalog.reconfigure(&after, &node.settings);
     node.enforce_acl_on_connections(&users);
     node.cluster.control.notify_settings_changed();

@@ -30,6 +30,7 @@ impl Sockets {
         if plain.main.is_empty() && tls.main.is_empty() && settings.unix_socket.is_empty() {
             return Err(StartError::NoClientPort);
         }
+
         let backlog = settings.tcp_backlog;
         let mut clients = Vec::new();
         let mut bind_clients = |ports: ClientPorts, uses_tls| {
@@ -43,8 +44,10 @@ impl Sockets {
             let redirect = bind_port(ports.redirect, PortKind::Redirect)?;
             Ok::<_, StartError>(ClientPorts { main, redirect, replica: bind_port(ports.replica, PortKind::Replica)? })
         };
+
         let plain = bind_clients(plain, false)?;
         let tls = bind_clients(tls, true)?;
+
         let purpose = PortKind::Sentinel;
         let uses_tls = !tls.main.is_empty();
         let (sentinel, _) = bind(&settings.sentinel_addrs(), backlog, |addr, source| {
@@ -52,6 +55,7 @@ impl Sockets {
         })?;
         clients.extend(sentinel.into_iter().map(|socket| Port { socket: socket.into(), purpose, uses_tls }));
         clients.extend(bind_unix(settings)?);
+
         let (admin, admin_addrs) = bind(&settings.admin_addrs(), backlog, |addr, source| StartError::BindOtherPort {
             addr,
             purpose: "admin HTTP",
@@ -59,6 +63,7 @@ impl Sockets {
             source,
         })?;
         let (bus, bus_addr) = bind_bus(settings)?;
+
         // Write the bound addresses back only after all binds, because the default ports above are derived from these
         // settings.
         if settings.has_plain_port {
@@ -68,6 +73,7 @@ impl Sockets {
         settings.tls.listen = tls.main;
         (settings.tls.redirect_listen, settings.tls.replica_listen) = (tls.redirect, tls.replica);
         (settings.cluster.admin_listen, settings.cluster.bus_listen) = (admin_addrs, vec![bus_addr]);
+
         Ok((Self { clients, admin }, bus))
     }
 

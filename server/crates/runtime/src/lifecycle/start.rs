@@ -181,30 +181,37 @@ impl RunningNode {
         if let Some(own) = settings.cluster.advertised_ip.filter(|_| !seeds.is_empty()) {
             settings.check_peer_allowed(own).map_err(StartError::JoinWithoutSecret)?;
         }
+
         let catalog = saved.as_ref().map(|saved| CatalogFile::open(saved, &settings));
         let mut catalog = catalog.transpose().map_err(StartError::Users)?;
+
         // `new-cluster` applies to this start only, so CONFIG REWRITE must not store it.
         let is_new = std::mem::take(&mut settings.cluster.is_new);
         let (mut sockets, bus) = Sockets::bind(&mut settings)?;
+
         // Look for snapshots only after binding. The previous process holds a port until it has saved, so its file is
         // complete now.
         let last_run_files = LastRunFiles::find(&settings, saved.as_mut()).map_err(StartError::Refused)?;
         let is_loading = last_run_files.is_alone && last_run_files.snapshot.is_some();
         let ports_held_until_saved = sockets.ports_held_until_saved(&settings);
+
         if settings.is_standalone_redis() {
             // Set a random cluster secret, so that no other node can join. Otherwise any local user could start a node,
             // join it to this one, and copy the keys.
             settings.cluster.secret = format!("{:x}{:x}", secure_random_u64(), secure_random_u64());
             settings.cluster.is_secret_random = true;
         }
+
         // Load the TLS configuration again, now that the settings contain the bound ports. It keeps a copy of the TLS
         // settings to detect changes, and would otherwise see these ports as a change.
         let tls = LoadedTlsConfig::load(&settings)?;
         limits::fit_maxclients_to_file_limit(&mut settings);
         log_differences_from_redis(&settings);
+
         let node = Node::new(settings);
         node.tls.set(tls);
         catalog.iter_mut().for_each(|file| file.restore(&node));
+
         let memory = node.memory.clone();
         let _visit = memory.meter_current_thread();
         node.apply_settings();
@@ -212,21 +219,26 @@ impl RunningNode {
         if settings.shield.has_lag() {
             node.store.treat_all_keys_as_changed(rondache_system::clock::unix_ms());
         }
+
         let (workers, mut threads) = Workers::start(&node, settings.threads).map_err(StartError::Thread)?;
         let give_up = |error| {
             // Stop the workers, which are already running.
             node.shutdown.cancel();
             StartError::Thread(error)
         };
+
         threads.push(compacting::spawn(&node).map_err(give_up)?);
         threads.extend(member::start(&node, &workers, bus, (seeds, is_new), (saved, last_run_files)).map_err(give_up)?);
+
         node.store.init_slot_states();
         node.memory.record_baseline();
         node.measure_startup_bytes();
+
         let ports = std::mem::take(&mut sockets.clients);
         threads.push(observing::spawn(&node, sockets.admin).map_err(give_up)?);
         threads.push(start_control_thread(&node, catalog).map_err(give_up)?);
         threads.push(start_listener(&node, ports, workers.clone()).map_err(StartError::Thread)?);
+
         log_addresses(&settings, is_loading);
         let plain = settings.plain_ports();
         let tls = settings.tls_ports();
@@ -287,11 +299,13 @@ impl RunningNode {
         };
         self.threads.into_iter().for_each(join);
         self.workers.take_reserve_threads().into_iter().for_each(join);
+
         if self.node.settings.load().cluster.has_own_process
             && let Err(failure) = saving::save_at_shutdown(&self.node)
         {
             self.node.cluster.control.record_loss(failure);
         }
+
         drop(self.ports_held_until_saved);
         tracing::info!("stopped");
     }
@@ -327,6 +341,7 @@ pub fn load_and_validate_settings(settings: &mut Settings) -> Result<Vec<Seed>, 
     } else if settings.cluster.nodes_expected > 1 {
         return Err(StartError::NoSeeds);
     }
+
     check_redis_config_supported(settings).map_err(StartError::Refused)?;
     let logs = [("audit-log", &settings.audit_log), ("logfile", &settings.process.log_file)];
     for (setting, name) in logs.into_iter().filter(|(_, name)| !["", "stdout"].contains(&name.as_str())) {
@@ -335,6 +350,7 @@ pub fn load_and_validate_settings(settings: &mut Settings) -> Result<Vec<Seed>, 
         rustix::fs::access(if path.exists() { path } else { folder }, Access::WRITE_OK)
             .map_err(|errno| StartError::Log { setting, path: path.to_owned(), source: errno.into() })?;
     }
+
     LoadedTlsConfig::load(settings)?;
     Ok(seeds)
 }
@@ -351,6 +367,7 @@ fn check_redis_config_supported(settings: &Settings) -> Result<(), String> {
             path.display()
         ));
     }
+
     // Refuse `rename-command` in a cluster, because nodes send each other commands by their original names.
     if settings.as_redis.as_ref().is_some_and(|redis| !redis.renamed.is_empty()) && !settings.is_standalone_redis() {
         return Err(
@@ -373,6 +390,7 @@ fn load_users(settings: &mut Settings) -> Result<(), StartError> {
         let users = acl_file::load(&settings.acl_file, settings.new_users_get_channels, &settings.users);
         settings.users = Arc::new(users.map_err(StartError::Users)?);
     }
+
     // The password file overrides the passwords that ACL SAVE or CONFIG REWRITE have stored, which may be outdated.
     if !settings.password_file.path().is_empty() && !is_configured("requirepass") {
         let set = Arc::make_mut(&mut settings.users).set_default_passwords(settings.password_file.lines());
@@ -388,6 +406,7 @@ fn read_cluster_file(settings: &Settings) -> Result<Option<ClusterFile>, StartEr
     if !settings.cluster.has_own_process || port == 0 {
         return Ok(None);
     }
+
     let path = saved::file_name(port);
     let mut before = match SavedCluster::read(&path) {
         _ if settings.cluster.is_new => None,
@@ -398,6 +417,7 @@ fn read_cluster_file(settings: &Settings) -> Result<Option<ClusterFile>, StartEr
             None
         }
     };
+
     // A standalone node may change `whole-databases`: no other node depends on its keys' slots, and loading a snapshot
     // recomputes them.
     if let Some(single) = before.as_mut().filter(|before| before.members.is_empty())
@@ -405,6 +425,7 @@ fn read_cluster_file(settings: &Settings) -> Result<Option<ClusterFile>, StartEr
     {
         single.facts.whole_databases = settings.cluster.whole_databases;
     }
+
     Ok(Some(ClusterFile { path, before }))
 }
 
@@ -417,6 +438,7 @@ fn start_listener(
     let node = node.clone();
     let memory = node.memory.clone();
     let runtime = memory.build_metered_runtime()?;
+
     for port in ports {
         let node = node.clone();
         let workers = workers.clone();
@@ -427,6 +449,7 @@ fn start_listener(
             }
         });
     }
+
     runtime.spawn(workers.reassign_stuck_connections(node.clone()));
     memory.spawn_metered_thread("listener", move || runtime.block_on(node.run_idle_timer()))
 }
@@ -449,6 +472,7 @@ async fn run_control_tasks(node: Arc<Node>, catalog: Option<CatalogFile>) {
     if let Some(catalog) = catalog {
         writers.spawn(catalog.save_on_changes(node.clone()));
     }
+
     let mut tasks = JoinSet::new();
     tasks.spawn(net_housekeeping::run(node.clone()));
     tasks.spawn(net_housekeeping::sweep_tracked_keys(node.clone()));
@@ -461,14 +485,17 @@ async fn run_control_tasks(node: Arc<Node>, catalog: Option<CatalogFile>) {
     tasks.spawn(expiring::run(node.clone()));
     tasks.spawn(evicting::run(node.clone()));
     tasks.spawn(saving::run(node.clone()));
+
     node.shutdown.cancelled().await;
     tracing::info!("stopping: no more connections are accepted, running commands finish");
     tasks.shutdown().await;
+
     let unix_socket = &node.settings.load().unix_socket;
     if !unix_socket.is_empty() {
         // Best effort: the next start replaces a leftover socket file.
         let _ = std::fs::remove_file(unix_socket);
     }
+
     let _ = tokio::time::timeout(DISK_WAIT_MAX, writers.join_all()).await;
 }
 
@@ -485,9 +512,11 @@ async fn watch_secret_file(node: Arc<Node>) {
     let mut ticks = node.activity.ticks(SECRET_CHECK_INTERVAL);
     while !seen.path().is_empty() {
         ticks.tick().await;
+
         // Ignore a file that is missing or empty: it is probably being replaced.
         let Some(file) = seen.read_again().ok().filter(|file| file.secret() != seen.secret()) else { continue };
         seen = file.clone();
+
         let changed = node.settings.update(|settings| {
             let before = settings.cluster.clone();
             settings.cluster.set_secrets_from_file(file)?;
@@ -515,18 +544,22 @@ fn log_addresses(settings: &Settings, is_loading: bool) {
             tracing::info!("cluster clients{with} read from replicas on {addr}");
         }
     }
+
     for addr in settings.sentinel_addrs() {
         let name = &settings.cluster.sentinel_name;
         let with = if tls.main.is_empty() { "" } else { " with TLS" };
         tracing::info!("clients of Sentinel{with} find the master '{name}' on {addr}");
     }
+
     let scheme = if settings.tls.is_for_admin { "https" } else { "http" };
     for addr in settings.admin_addrs() {
         tracing::info!("console on {scheme}://{addr}/ and metrics on {scheme}://{addr}/metrics");
     }
+
     for addr in &tls.main {
         tracing::info!("clients with TLS are served on {addr}");
     }
+
     if !is_loading {
         logging::log_ready(settings);
     }
@@ -542,6 +575,7 @@ fn log_differences_from_redis(settings: &Settings) {
             settings.ttl_jitter_percent
         );
     }
+
     let ports = [settings.plain_ports().main, settings.tls_ports().main];
     let is_open = ports.iter().flatten().any(|addr| !addr.ip().is_loopback());
     if is_open && settings.is_protected_mode_active() {
@@ -550,6 +584,7 @@ fn log_differences_from_redis(settings: &Settings) {
              (RONDACHE_REQUIREPASS), or --protected-mode no"
         );
     }
+
     let in_vain = parameters::all().filter(|parameter| parameter.is_set_without_effect(settings)).map(|it| it.name);
     let unknown = settings.as_redis.iter().flat_map(|redis| &redis.ignored).map(String::as_str);
     logging::warn_of_ignored_settings(&Vec::from_iter(in_vain.chain(unknown)));

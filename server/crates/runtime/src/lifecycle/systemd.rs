@@ -19,6 +19,7 @@ pub async fn report(node: Arc<Node>) {
     let mut ticks = node.activity.ticks(NOTIFY_INTERVAL);
     while env::var_os("NOTIFY_SOCKET").is_some() {
         ticks.tick().await;
+
         let _visit = node.memory.meter_current_thread();
         let status = node.cluster.status(&node.settings.load());
         let is_ready = node.is_ready();
@@ -26,6 +27,7 @@ pub async fn report(node: Arc<Node>) {
         let text = systemctl_status_line(&node, &status);
         let is_moving = status.rebalancing.slots_moving > 0;
         let uses_disk = node.snapshots.is_loading() || node.snapshots.is_writing_file() && node.shutdown.is_cancelled();
+
         let states = [
             (true, NotifyState::Status(&text)),
             (is_ready && !was_ready, NotifyState::Ready),
@@ -37,6 +39,7 @@ pub async fn report(node: Arc<Node>) {
             (uses_disk || node.progress.stall_duration().is_none(), NotifyState::Watchdog),
         ];
         let states: Vec<_> = states.into_iter().filter_map(|(applies, state)| applies.then_some(state)).collect();
+
         match sd_notify::notify(&states) {
             Ok(()) => was_ready |= is_ready,
             Err(error) => tracing::debug!(%error, "cannot report to systemd"),

@@ -28,8 +28,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = node.shutdown.cancelled() => return,
             () = ticks.tick() => {}
         }
+
         enforce_client_memory_limit(&node, None);
         node.hub.tracking.run_housekeeping();
+
         count = count.wrapping_add(1);
         if count.is_multiple_of(TICKS_PER_SWEEP) || node.activity.is_idle() {
             close_idle_and_slow_clients(&node, clock::unix_ms());
@@ -80,6 +82,7 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
     if bytes_max == 0 {
         return;
     }
+
     // The node's count also has the workers' buffers, in which the same reply was built.
     let all_bytes = || node.clients.all().iter().map(|it| client::memory_usage(it, &it.facts())).sum::<usize>();
     if let Some(client) = grown.filter(|client| client.mailbox.waiting_bytes() > SMALL_BUFFER_BYTES_MAX)
@@ -89,6 +92,7 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
     {
         close_for_memory(node, client, client.mailbox.waiting_bytes() as u64);
     }
+
     // Two threads at once would choose the same client, and count it twice.
     let _alone = node.clients.lock_for_eviction();
     let mut clients = Vec::new();
@@ -98,18 +102,22 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
         if client.mailbox.is_closing() {
             continue;
         }
+
         let facts = client.facts();
         let bytes = client::memory_usage(&client, &facts) as u64;
         let may_go = !facts.no_evict;
         drop(facts);
+
         sum += bytes;
         if may_go {
             clients.push((bytes, client.mailbox.waiting_bytes() as u64, client));
         }
     }
+
     if sum <= bytes_max {
         return;
     }
+
     let mut all_unread: u64 = clients.iter().map(|(_, unread, _)| unread).sum();
     clients.sort_unstable_by_key(|(_, unread, _)| *unread);
     while let Some((bytes, unread, client)) = clients.pop_if(|_| sum > bytes_max && all_unread > bytes_max / 2) {
@@ -117,6 +125,7 @@ pub(crate) fn enforce_client_memory_limit(node: &Node, grown: Option<&Client>) {
         sum -= bytes;
         all_unread -= unread;
     }
+
     clients.sort_unstable_by_key(|(bytes, ..)| *bytes);
     while let Some((bytes, _, client)) = clients.pop_if(|_| sum > bytes_max) {
         close_for_memory(node, &client, bytes);

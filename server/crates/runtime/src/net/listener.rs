@@ -47,6 +47,7 @@ pub(crate) fn bind_unix(path: &Path, mode: u32, backlog: i32) -> io::Result<Sock
         // The socket file is left over from a process that has ended.
         fs::remove_file(path)?;
     }
+
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     socket.bind(&SockAddr::unix(path)?)?;
@@ -54,6 +55,7 @@ pub(crate) fn bind_unix(path: &Path, mode: u32, backlog: i32) -> io::Result<Sock
         // Set the permissions before `listen`, while no client can connect yet.
         fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
     }
+
     socket.listen(backlog)?;
     Ok(socket)
 }

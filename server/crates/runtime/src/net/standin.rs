@@ -153,10 +153,12 @@ fn mark_input_as_late(client: &Client) {
 fn serve_during_busy_script(node: &Node, client: &Arc<Client>, transport: &Transport) {
     let mut buf = [0; PEEKED_LEN];
     let Ok(len) = transport.peek(&mut buf) else { return };
+
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut ranges = Vec::new();
     let mut served = 0;
     let mut out = Vec::new();
+
     loop {
         let words;
         let (args, end) = match parser.next(&buf[..len], served, &mut ranges) {
@@ -167,12 +169,14 @@ fn serve_during_busy_script(node: &Node, client: &Arc<Client>, transport: &Trans
             }
             _ => break,
         };
+
         if let ReplyStatus::None = reply_during_busy_script(node, client, &buf[served..end], &args, &mut out) {
             break;
         }
         served = end;
         ranges.clear();
     }
+
     if served > 0 {
         // Removes the served requests from the socket. Only this thread reads from it, so they are the bytes that were
         // peeked.
@@ -199,6 +203,7 @@ fn reply_during_busy_script(
     let was_open = client.facts().queued.is_some();
     let is_for_operators =
         command.is_some_and(|spec| spec.group == Group::Scripting || spec.flags.contains(Flags::ADMIN));
+
     let refusal = node.scripts.busy.shard_busy_error();
     if was_open && effect == ConnectionEffect::Executes {
         client.facts().queued = None;
@@ -215,6 +220,7 @@ fn reply_during_busy_script(
         // accessible here.
         return ReplyStatus::None;
     }
+
     let before = client.missed_steps();
     let steps = match (was_open, client.facts().queued.is_some()) {
         (false, false) => before,

@@ -105,10 +105,12 @@ impl TlsStream {
                 }
                 Err(error) => return Err(error),
             }
+
             let turn = turns.acquire().await.map_err(io::Error::other)?;
             tokio::task::yield_now().await;
             let received = self.state.lock().receive(&self.socket, |buf| self.socket.try_read(buf), 0, &mut |_| {});
             drop(turn);
+
             match received {
                 Ok(()) if self.state.lock().has_ended => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
@@ -160,6 +162,7 @@ impl TlsStream {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && written > 0 => return Ok(written),
                 Err(error) => return Err(error),
             }
+
             if written >= len {
                 return Ok(len);
             }
@@ -210,6 +213,7 @@ impl State {
             }
             return Ok(len);
         }
+
         let mut len = 0;
         while len == 0 && !self.has_ended {
             let mut count = |bytes: &[u8]| {
@@ -237,6 +241,7 @@ impl State {
             }
             Ok(len)
         };
+
         let result = self.decrypt(receive, room, put);
         // Send pending handshake messages or alerts. If the socket is full, they are sent later.
         let _ = self.flush(socket);
@@ -254,6 +259,7 @@ impl State {
         if self.has_ended {
             return Ok(());
         }
+
         BUFFER.with_borrow_mut(|buffer| {
             let begun = self.received.len().min(buffer.len());
             buffer[..begun].copy_from_slice(&self.received[..begun]);
@@ -264,6 +270,7 @@ impl State {
                 self.has_ended = true;
                 return Ok(());
             }
+
             let records = &mut buffer[..begun + len];
             let mut kept = std::mem::take(&mut self.decrypted);
             let done = self.process(records, &mut |bytes| {
@@ -275,6 +282,7 @@ impl State {
                 kept.extend_from_slice(later);
             });
             self.decrypted = kept;
+
             let rest = &records[done?..];
             self.received.clear();
             self.received.extend_from_slice(rest);
@@ -354,6 +362,7 @@ impl State {
         buffer: &mut [u8],
     ) -> io::Result<()> {
         let Some(mut traffic) = self.writer() else { return Err(io::ErrorKind::BrokenPipe.into()) };
+
         let mut skipped = from;
         let mut plain = 0;
         let mut len = 0;
@@ -366,6 +375,7 @@ impl State {
                 plain += bytes.len();
             }
         }
+
         let sent = match socket.try_write(&buffer[..len]) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             sent => sent?,
@@ -374,6 +384,7 @@ impl State {
             clear_readiness(socket, Interest::WRITABLE);
             self.unsent = buffer[sent..len].to_vec();
         }
+
         self.unsent_plain = plain;
         Ok(())
     }

@@ -122,6 +122,7 @@ impl Transport {
                 return stream.try_read(room, |bytes| behind.put_slice(&bytes[string.append(bytes)..]));
             }
         };
+
         if len > 0 && !may_have_more {
             self.clear_readiness(Interest::READABLE);
         }

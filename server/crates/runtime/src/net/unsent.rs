@@ -89,6 +89,7 @@ impl Unsent {
         let mut slices = SmallVec::new();
         let mut from = self.sent;
         let mut skip = self.string_sent;
+
         for (at, string) in &self.strings {
             if from < *at {
                 slices.push(IoSlice::new(&self.bytes[from..*at]));
@@ -99,12 +100,14 @@ impl Unsent {
                 }
                 skip = skip.saturating_sub(piece.len());
             }
+
             if slices.len() >= SLICES_MAX {
                 slices.truncate(SLICES_MAX);
                 return slices;
             }
             from = *at;
         }
+
         slices.push(IoSlice::new(&self.bytes[from..]));
         slices
     }
@@ -120,19 +123,23 @@ impl Unsent {
             self.strings.shrink_to(RETAINED_STRING_CAPACITY);
             return;
         }
+
         while let Some((at, string)) = self.strings.front() {
             let step = sent.min(at - self.sent);
             self.sent += step;
             sent -= step;
+
             let left = string.len() - self.string_sent;
             if self.sent < *at || sent < left {
                 self.string_sent += sent;
                 return;
             }
+
             sent -= left;
             self.string_sent = 0;
             self.strings.pop_front();
         }
+
         self.sent += sent;
     }
 }

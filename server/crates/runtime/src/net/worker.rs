@@ -167,9 +167,11 @@ impl Workers {
         if let Some(free) = self.round_robin(&self.next_client).find(|queue| !queue.is_busy(node, now_ms)) {
             return Some(free.clone());
         }
+
         if !node.scripts.busy.is_busy() || !self.queues.iter().all(|queue| queue.is_worker_unresponsive(node, now_ms)) {
             return None;
         }
+
         let mut reserve = self.reserve.lock();
         if reserve.len() < RESERVE_WORKERS_MAX
             && reserve.iter().all(|(queue, _)| queue.is_worker_unresponsive(node, now_ms))
@@ -177,6 +179,7 @@ impl Workers {
             let started = Queue::start_worker(node, self.queues.len() + reserve.len());
             reserve.extend(started.inspect_err(|error| tracing::error!(%error, "cannot start a reserve worker")));
         }
+
         reserve.iter().map(|(queue, _)| queue).find(|queue| !queue.is_worker_unresponsive(node, now_ms)).cloned()
     }
 
@@ -191,6 +194,7 @@ impl Workers {
                 if queue.ms_since_heartbeat(clock::boot_ms()) > 2 * IDLE_ROUND_MS {
                     node.stay_awake();
                 }
+
                 while queue.is_worker_unresponsive(&node, clock::boot_ms())
                     && let Some(free) = (!queue.is_empty()).then(|| self.find_free_worker(&node)).flatten()
                     && let Ok(room) = free.sender.try_reserve()
@@ -209,6 +213,7 @@ impl Workers {
             return;
         };
         let Err(incoming) = queue.push(WorkerQueueItem::Client(accepted)) else { return };
+
         let mut rooms: JoinSet<_> = self.queues.iter().map(|queue| queue.sender.clone().reserve_owned()).collect();
         while let Some(room) = rooms.join_next().await {
             // Reserving fails only if the worker has ended, which means that the node is shutting down.
@@ -238,6 +243,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
     standin::install_busy_script_handler(&node, queue.last_heartbeat_ms.clone());
     let stats = worker.runner.tools.stats.clone();
     WORKER.set(Some(worker));
+
     runtime.block_on(async {
         tokio::spawn(progress::run_worker_heartbeat(node.clone(), stats, queue.last_heartbeat_ms.clone()));
         let tracker = tokio_util::task::TaskTracker::new();
@@ -247,6 +253,7 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
             tokio::spawn(counts::run(node.clone()));
             tokio::spawn(sharing::apply_catalog_code_forever(node.clone()));
         }
+
         loop {
             tokio::select! {
                 biased;
@@ -273,17 +280,20 @@ fn run(index: usize, runtime: tokio::runtime::Runtime, node: Arc<Node>, queue: A
                 }
             }
         }
+
         // Stop accepting connections before closing the clients, so that no new client misses the order to close.
         queue.receiver.lock().close();
         for client in node.clients.all() {
             client.mailbox.close(CloseReason::Shutdown);
         }
+
         tracker.close();
         let patience = Duration::from_secs(node.settings.load().shutdown_timeout_s);
         if tokio::time::timeout(patience, tracker.wait()).await.is_err() {
             tracing::warn!(connections = tracker.len(), "closing clients that do not read their replies");
         }
     });
+
     while queue.receiver.lock().try_recv().is_ok() {}
     WORKER.set(None);
 }

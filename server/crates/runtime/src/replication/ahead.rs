@@ -74,6 +74,7 @@ impl<'f> PrefetchWindow<'f> {
         if effect.words.append_word_ranges(&mut self.words).is_err() || self.words.len() == from {
             return PreparedRecord::Other(record);
         }
+
         let args = Args::new(effect.words.bytes(), &self.words[from..]);
         let command = command::lookup(args.get(0)).and_then(registry::by_index);
         let first_key = command.map_or(0, |command| command.spec.first_key as usize);
@@ -83,6 +84,7 @@ impl<'f> PrefetchWindow<'f> {
             store.prefetch_slot(key.slot);
             HashedKey { index: first_key, hash: key.hash, slot: key.slot }
         });
+
         PreparedRecord::Effect(ParsedEffect { effect, command, words: (from, self.words.len()), key })
     }
 

@@ -151,11 +151,13 @@ impl Applier {
             inbound.lock().connected();
             inbound.clone()
         };
+
         let clients = &replication.node.clients;
         let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let client = clients.register(nowhere, nowhere, -1, 0);
         // Unregister this internal client at once, so that CLIENT LIST and CLIENT KILL do not find it.
         clients.remove(client.id);
+
         Self {
             replication: replication.clone(),
             from,
@@ -215,12 +217,14 @@ impl Applier {
             node.stay_awake();
         }
         node.memory.note_written(records.len() as u64);
+
         let settings = node.settings.load();
         let retention = settings.cluster.write_id_retention(clock::boot_ms());
         let options =
             Options { access_policy: settings.access_policy(), retention, random: position, ..Options::default() };
         let mut ks = Keyspace::with_options(&node.store, &NoObserver, REPLICA_COMMAND_CONTEXT, options);
         let mut executor = Executor::new(node, &settings, &mut ks, &mut self.tools);
+
         self.scratch.refused.clear();
         let mut frame = FrameApplier {
             replication: &self.replication,
@@ -232,17 +236,20 @@ impl Applier {
             inbound,
             acks,
         };
+
         let mut parts = std::mem::take(&mut frame.inbound.parts);
         let applied = frame.apply_all(Records::new(records), Some(&mut parts));
         self.charge.set_if_large(parts.capacity());
         frame.inbound.parts = parts;
         self.replication.stats.add(ReplicationCount::Applied, std::mem::take(&mut self.scratch.applied));
         applied?;
+
         if self.scratch.out.capacity() > REPLY_BUFFER_RETAINED_MAX {
             self.scratch.out = Vec::new();
         }
         ks.release();
         while node.store.trim_small_queue() {}
+
         if std::mem::take(&mut self.scratch.has_copies) {
             node.memory.grant_rebalance_bonus();
             node.memory.raise_limit_for_uncompressed_keys(&node.store);
@@ -332,6 +339,7 @@ impl FrameApplier<'_, '_, '_> {
         let begun = self.with_slot_control(slot, |control| {
             control.on_fill_begin(fill, is_sender_owner).map(|()| routing.clear_is_replica(slot))
         });
+
         if begun.is_ok() {
             self.inbound.note_replica_started(slot, fill.at.epoch);
             self.scratch.refused.retain(|refused| *refused != slot);
@@ -340,6 +348,7 @@ impl FrameApplier<'_, '_, '_> {
                 self.replication.report_event(slot, Event::Admitted(row));
             }
         }
+
         self.refuse_on_error(slot, fill.at.epoch, begun);
     }
 
@@ -378,6 +387,7 @@ impl FrameApplier<'_, '_, '_> {
             return;
         }
         self.scratch.refused.push(slot);
+
         let is_sender_owner = self.is_sender_owner(slot);
         let routing = &self.replication.node.cluster.routing;
         let lacks_memory = self.replication.node.memory.is_near_oom_kill();
@@ -385,12 +395,14 @@ impl FrameApplier<'_, '_, '_> {
             if !is_sender_owner && !control.follows_epoch(epoch) {
                 return control.position();
             }
+
             let (at, was_replica) = control.stop_replicating(reason == Refusal::Diverged || lacks_memory);
             if was_replica {
                 routing.clear_is_replica(slot);
             }
             at
         });
+
         self.replication.stats.add(ReplicationCount::Refused, 1);
         if reason == Refusal::Diverged {
             self.replication.stats.add(ReplicationCount::Diverged, 1);
@@ -401,6 +413,7 @@ impl FrameApplier<'_, '_, '_> {
                 "that is a bug or faulty memory: 'loglevel verbose' names the slots and commands",
             );
         }
+
         let position = self.position;
         self.inbound.refusals.insert(slot, SentRefusal { position, at, reason });
         put_ack(self.acks, &Ack::Refused { slot, position, at, reason });
@@ -423,6 +436,7 @@ impl FrameApplier<'_, '_, '_> {
                 .and_then(registry::by_index)
         });
         let command = command.ok_or(Refusal::Diverged)?;
+
         let spec = command.spec;
         if spec.is_flush() {
             let db = spec.uses_selected_database().then_some(usize::from(head.db));
@@ -433,6 +447,7 @@ impl FrameApplier<'_, '_, '_> {
                 Ok(())
             });
         }
+
         let is_write = spec.flags.contains(Flags::WRITE) && spec.accepts_arg_count(args.len());
         let db = self.replication.node.store.database(usize::from(head.db));
         let is_empty = !is_write && args.get(0) == EMPTY_EFFECT;
@@ -441,9 +456,11 @@ impl FrameApplier<'_, '_, '_> {
         if !is_valid && !is_empty {
             return Err(Refusal::Diverged);
         }
+
         if self.replication.node.memory.is_near_oom_kill() && spec.flags.contains(Flags::DENYOOM) {
             return Err(Refusal::NoReplica);
         }
+
         let shard = usize::from(head.slot) % SHARDS;
         let ks = &mut *self.executor.ks;
         ks.hold_shard(shard);
@@ -452,6 +469,7 @@ impl FrameApplier<'_, '_, '_> {
         if is_empty {
             return Ok(());
         }
+
         let is_eviction = args.get(0) == EVICTION_EFFECT;
         // The change list distinguishes clients' writes from evictions by the client id. So pass 0 for an eviction, and
         // a dummy id of 1 for any other effect.
@@ -461,12 +479,14 @@ impl FrameApplier<'_, '_, '_> {
             ..REPLICA_COMMAND_CONTEXT
         });
         self.scratch.eviction_count += usize::from(is_eviction);
+
         self.session.db = usize::from(head.db);
         let out = &mut self.scratch.out;
         out.clear();
         let (result, _) =
             self.executor.call_handler(self.session, command, args, planned.hashed_keys(), BlockingContext::Never, out);
         self.scratch.applied += 1;
+
         result.map_err(|error| {
             tracing::debug!(slot = head.slot, command = spec.name, %error, "an owner's effect failed here");
             Refusal::Diverged
@@ -482,15 +502,18 @@ impl FrameApplier<'_, '_, '_> {
         if self.replication.node.memory.is_near_oom_kill() {
             return Err(Refusal::NoReplica);
         }
+
         let limits = &limits_preserving_encoding(entry, &self.executor.settings.encoding);
         let value = rdb::restore(entry.payload, limits, rdb::RestoreChecks::ALL).map_err(|error| {
             tracing::debug!(slot = entry.slot, %error, "a value of a copy can't be read");
             Refusal::Diverged
         })?;
+
         let ks = &mut *self.executor.ks;
         ks.hold_shard(key.shard());
         ks.shard_mut(key.shard()).accept_entry(entry.slot, entry.epoch)?;
         ks.begin_command(CommandContext { db: usize::from(entry.db), ..REPLICA_COMMAND_CONTEXT });
+
         let ttl = entry.deadline_ms.map_or(Ttl::Clear, Ttl::At);
         let shard = key.shard();
         let db = usize::from(entry.db);
@@ -499,6 +522,7 @@ impl FrameApplier<'_, '_, '_> {
         ks.put_restored(&key, value, ttl);
         ks.set_access_and_marks(&key, entry.access);
         self.scratch.has_copies = true;
+
         if len(ks) > before
             && let Some(expected) = self.scratch.arriving.add_and_estimate_remaining((shard, db), key.hash)
         {

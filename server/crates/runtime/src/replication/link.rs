@@ -92,6 +92,7 @@ pub(crate) async fn send(
 ) -> Result<(), LinkError> {
     let (mut reader, mut writer) = tokio::io::split(connection);
     let mut acks = FrameReader::new();
+
     let mut has_resumed = false;
     while !has_resumed {
         timeout(IO_TIMEOUT, acks.read(&mut reader)).await.map_err(|_| LinkError::Silent)??;
@@ -100,14 +101,17 @@ pub(crate) async fn send(
             Ok(())
         })?;
     }
+
     let sending = async {
         let mut out = Vec::new();
         let mut write_len = 0;
         let mut charge = replication.node.memory.charge(0);
         let mut frames: Vec<Arc<Frame>> = Vec::new();
         let mut sent_at = Instant::now();
+
         loop {
             poll_fn(|cx| outgoing.poll_work(cx)).await;
+
             let gathering = effect_batching_delay(replication.node.store.owner_count());
             let mut is_busy = false;
             if !gathering.is_zero() {
@@ -120,10 +124,12 @@ pub(crate) async fn send(
                 }
                 sent_at = Instant::now();
             }
+
             replication.report_stream_events(outgoing);
             if outgoing.is_closed() {
                 return Ok(());
             }
+
             let flags = if outgoing.take_frames_with_ack_delay(&mut frames, WRITE_LEN_MAX, is_busy) {
                 MAY_DELAY_ACK
             } else {
@@ -132,8 +138,10 @@ pub(crate) async fn send(
             for taken in frames.drain(..) {
                 frame::encode(&mut out, KIND_RECORDS, flags, &taken.bytes, PAYLOAD_LEN_MAX)?;
             }
+
             charge.set(out.capacity());
             timeout(IO_TIMEOUT, send_all(&mut writer, &out)).await.map_err(|_| LinkError::Silent)??;
+
             write_len = out.len().max(write_len - write_len / 8).min(WRITE_LEN_MAX);
             out.clear();
             if out.capacity() > 4 * write_len {
@@ -142,6 +150,7 @@ pub(crate) async fn send(
             }
         }
     };
+
     let hearing = async {
         loop {
             match timeout(ACK_SILENCE_MAX, acks.read(&mut reader)).await {
@@ -149,6 +158,7 @@ pub(crate) async fn send(
                 Err(_) if outgoing.lag(0).records > 0 => return Err(LinkError::Silent),
                 Err(_) => continue,
             }
+
             // Handle one frame at a time, and yield after each time slice: a frame may ask for thousands of evictions.
             let mut began = Instant::now();
             while acks.for_each_up_to(1, KIND_ACKS, |payload| replication.on_acks(outgoing, payload))?.is_some() {
@@ -160,6 +170,7 @@ pub(crate) async fn send(
             replication.node.memory.publish_thread_usage();
         }
     };
+
     tokio::select! {
         ended = sending => ended,
         failed = hearing => failed,
@@ -185,7 +196,9 @@ pub(crate) async fn receive(
     let mut requests = EvictionRequester::new(&replication.node);
     let mut deadline = Instant::now() + IO_TIMEOUT;
     let mut turn = TimeSlice { left: TIME_SLICE_MIN };
+
     applier.append_earlier_refusals(&mut payload);
+
     // When to send the delayed acknowledgement. `None`: no acknowledgement is being delayed.
     let mut ack_at: Option<Instant> = None;
     loop {
@@ -197,6 +210,7 @@ pub(crate) async fn receive(
             timeout(IO_TIMEOUT, send_all(&mut connection, &out)).await.map_err(|_| LinkError::Silent)??;
             out.clear();
         }
+
         turn.yield_if_over().await;
         tokio::select! {
             biased;
@@ -206,9 +220,11 @@ pub(crate) async fn receive(
                     Err(_) if ack_at.take().is_some() => continue,
                     Err(_) => return Err(LinkError::Silent),
                 }
+
                 charge.set(records.buf.capacity());
                 let began = Instant::now();
                 let flags = records.for_each(KIND_RECORDS, |frame| applier.apply(frame, &mut payload))?;
+
                 let now = Instant::now();
                 turn.spend(now - began);
                 deadline = now + IO_TIMEOUT;
@@ -216,6 +232,7 @@ pub(crate) async fn receive(
             }
             () = requests.wait_until_due() => {}
         }
+
         if requests.append_request_if_due(&replication.node, &mut payload) {
             // After asking for evictions, end the time slice so that clients get served. Each such request wakes the
             // other incoming streams, which may ask for further evictions, and so keep the worker busy.
@@ -307,6 +324,7 @@ impl FrameReader {
             from += len;
             *flags.get_or_insert(frame.flags) &= frame.flags;
         }
+
         self.buf.drain(..from);
         Ok(flags)
     }
@@ -341,6 +359,7 @@ pub(crate) async fn send_with_reconnect<
             tokio::time::sleep(REDIAL_DELAY).await;
         }
     };
+
     tokio::select! {
         () = sending => {}
         () = shutdown.cancelled() => {}
@@ -356,6 +375,7 @@ mod tests {
         const CLIENT_WORK_TIME: Duration = Duration::from_millis(5);
         let mut waiting = TimeSlice { left: Duration::ZERO };
         let mut running = TimeSlice { left: TIME_SLICE_MIN };
+
         for _ in 0..10 {
             let other_tasks = async {
                 let time = running.left;
@@ -374,6 +394,7 @@ mod tests {
         for (payload_len, capacities) in [(200_000, READ_LEN_MAX..usize::MAX), (10, 0..5 * READ_LEN_MIN)] {
             let mut bytes = Vec::new();
             frame::encode(&mut bytes, KIND_RECORDS, 0, &vec![0; payload_len], PAYLOAD_LEN_MAX).unwrap();
+
             for _ in 0..50 {
                 let mut rest = bytes.as_slice();
                 while !rest.is_empty() {
@@ -381,6 +402,7 @@ mod tests {
                     reader.for_each(KIND_RECORDS, |_| Ok(())).unwrap();
                 }
             }
+
             assert!(capacities.contains(&reader.buf.capacity()), "{}", reader.buf.capacity());
         }
     }

@@ -105,6 +105,7 @@ impl Replication {
         let (events, events_out) = mpsc::unbounded_channel();
         let (opened, opened_out) = mpsc::unbounded_channel();
         let stats = node.cluster.replication_stats.clone();
+
         let replication = Self {
             node,
             stream_count: stream_count.max(1),
@@ -128,6 +129,7 @@ impl Replication {
         if let Some(streams) = self.outgoing.read().get(&to) {
             return streams[index].clone();
         }
+
         let mut outgoing = self.outgoing.write();
         let streams = outgoing.entry(to).or_insert_with(|| {
             let streams: Arc<[Arc<Outgoing>]> = (0..self.stream_count)
@@ -210,9 +212,11 @@ impl Replication {
         let peer_of = |to: &Identity| routing.index_of(to).and_then(|index| routing.peer(index));
         let peers: Vec<_> = self.outgoing.read().keys().filter_map(peer_of).collect();
         peers.iter().filter(|peer| peer.is_dead).for_each(|peer| self.close_streams_of_peer(&peer.identity));
+
         let streams = self.streams();
         self.node.memory.set_has_replica_out_of_memory(streams.iter().any(|stream| stream.is_replica_full()));
         self.check_lag();
+
         for stream in streams {
             if let Some(cause) = stream.take_discard_cause() {
                 self.losses.lock().has_overflowed = true;
@@ -268,6 +272,7 @@ impl Replication {
             abandoned.append(&mut stream.take_abandoned_replicas());
             !stream.can_be_dropped()
         });
+
         let routing = &self.node.cluster.routing;
         for (slot, epoch) in abandoned {
             self.node.stay_awake();
@@ -333,6 +338,7 @@ impl Replication {
                 Ack::Shed { .. } => {}
             }
         }
+
         self.report_stream_events(outgoing);
         Ok(has_resumed)
     }

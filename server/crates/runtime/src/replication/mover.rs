@@ -129,11 +129,13 @@ impl Mover {
         if boot_ms < self.next_check_ms {
             return;
         }
+
         (self.next_check_ms, self.check_count) = (boot_ms + CHECK_INTERVAL_MS, self.check_count + 1);
         self.replication.check_for_lost_replicas(slots);
         if self.check_count.is_multiple_of(CHECKS_PER_REPLICA_CLEANUP) || self.replication.node.activity.is_idle() {
             self.replication.drop_abandoned_replicas();
         }
+
         // Sweep the shards in descending order. A worker that counts keys locks them in ascending order, and would
         // otherwise wait behind the sweep at every shard.
         let swept = (0..SHARDS_SWEPT_PER_CHECK)
@@ -142,15 +144,18 @@ impl Mover {
         swept.filter(|slot| *slot < slots).for_each(|slot| {
             self.replication.node.store.with_slot_control(slot, |control| control.sweep_discarded_slots())
         });
+
         if self.checks_to_skip > 0 {
             self.checks_to_skip -= 1;
             return;
         }
+
         let first = self.next_compared_slot;
         let shard = self.replication.node.store.lock(usize::from(first) % SHARDS);
         let keys: usize = (0..shard.db_count()).filter_map(|db| shard.db(db)).map(|db| db.table.len()).sum();
         drop(shard);
         self.checks_to_skip = (keys / KEYS_PER_SKIPPED_DIGEST_CHECK).min(SKIPPED_DIGEST_CHECKS_MAX);
+
         self.replication.send_slot_digests((first..slots).take(usize::from(SLOT_DIGESTS_PER_CHECK)), now_ms);
         self.next_compared_slot =
             if first + SLOT_DIGESTS_PER_CHECK < slots { first + SLOT_DIGESTS_PER_CHECK } else { 0 };
@@ -162,11 +167,13 @@ impl Mover {
             self.windows.clear();
             return if self.peers_out_of_memory().is_empty() { Step::Idle } else { Step::Wait(FULL_PEER_SLEEP_MS) };
         };
+
         let wait_ms = self.pace.wait_ms(bytes_per_s, now_ms);
         if wait_ms > 0 {
             self.current = Some((slot, to));
             return Step::Wait(wait_ms);
         }
+
         let backlog_max = if self.replication.node.memory.backlog().is_half_full() { 0 } else { BACKLOG_BYTES_MAX };
         let outgoing = self.replication.get_or_open_stream(to, slot);
         if outgoing.lag(now_ms).bytes > backlog_max || outgoing.is_replica_compressing.load(Relaxed) {
@@ -177,6 +184,7 @@ impl Mover {
             fills.push_back((slot, to));
             return if others > 0 { Step::Wait(1) } else { Step::Wait(BACKLOG_SLEEP_MS) };
         }
+
         let step = self
             .replication
             .node
@@ -195,10 +203,12 @@ impl Mover {
             FillStep::Done(bytes) => bytes,
             FillStep::Gone => 0,
         };
+
         if self.current.is_none() {
             self.turn_bytes = 0;
         }
         self.pace.spend(bytes);
+
         let at = self.windows.iter().position(|(stream, _)| Arc::ptr_eq(stream, &outgoing)).unwrap_or_else(|| {
             self.windows.push((outgoing.clone(), CongestionWindow::default()));
             self.windows.len() - 1
@@ -236,6 +246,7 @@ impl Mover {
         if node.cluster.awaited.contains(slot) {
             return;
         }
+
         let is_sibling = |(other, of): &(u16, Identity)| usize::from(other ^ slot) % SHARDS == 0 && *of == to;
         let siblings: Vec<_> = fills.lock().iter().copied().filter(is_sibling).collect();
         for (other, _) in siblings {
@@ -281,12 +292,14 @@ impl Mover {
             let mut mover = Self::new(replication.clone(), clock::unix_ms());
             while !replication.node.shutdown.is_cancelled() {
                 mover.maintain(SLOTS, clock::boot_ms(), clock::unix_ms());
+
                 let began = Instant::now();
                 let step = mover.send_for_time_slice(began);
                 replication.node.memory.publish_thread_usage();
                 if step != Step::Idle {
                     replication.node.stay_awake();
                 }
+
                 let rest = quota::rest_after(began.elapsed(), Priority::Required);
                 match step {
                     Step::Sent => {
@@ -360,11 +373,13 @@ impl TokenBucket {
             *self = Self::new(now_ms);
             return 0;
         }
+
         let rate = i64::try_from(bytes_per_s).unwrap_or(i64::MAX);
         let elapsed_ms = i64::try_from(now_ms.saturating_sub(self.filled_ms)).unwrap_or(i64::MAX);
         let burst = (rate / 1000).saturating_mul(BURST_MS as i64).max(1);
         self.tokens = self.tokens.saturating_add(rate.saturating_mul(elapsed_ms) / 1000).min(burst);
         self.filled_ms = now_ms;
+
         if self.tokens > 0 {
             return 0;
         }
@@ -394,6 +409,7 @@ mod tests {
         let mut pace = TokenBucket::new(0);
         let mut now_ms = 1;
         let mut sent = 0_usize;
+
         while now_ms < 10_000 {
             match pace.wait_ms(1_000_000, now_ms) {
                 0 => {
@@ -403,6 +419,7 @@ mod tests {
                 wait_ms => now_ms += wait_ms,
             }
         }
+
         assert!((9_900_000..10_200_000).contains(&sent), "{sent}");
     }
 

@@ -45,6 +45,7 @@ impl EvictionRequester {
                 node.memory.relieve_pressure(ks, settings, rng)
             });
         }
+
         let demand = self.demand.borrow_and_update();
         let is_behind = node.memory.is_compression_behind(&node.store);
         if std::mem::replace(&mut self.was_behind, is_behind) != is_behind || demand.has_changed() {
@@ -75,6 +76,7 @@ impl Replication {
             }
             is_full && !pressure::can_evict_for_replica(ks, settings, outgoing.to)
         });
+
         // `None` means that this node may not evict now. A replica that is still full afterwards repeats its request.
         let stays_full = stays_full.unwrap_or(false);
         outgoing.set_replica_full(stays_full);

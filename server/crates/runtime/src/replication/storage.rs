@@ -115,6 +115,7 @@ impl NodeStorage {
         let replication = self.replication.clone();
         let cluster = &replication.node.cluster;
         let now_ms = (self.now_ms)();
+
         let route_of = |order: &Order| match order {
             Order::Follow { epoch, owner, .. } => self.route_to(*owner, *epoch),
             _ => Route::Parked,
@@ -129,6 +130,7 @@ impl NodeStorage {
             }
         };
         let prepared = Vec::from_iter(orders.iter().map(|order| (order, route_of(order), streams_of(order))));
+
         let mut doubtful_keys = 0;
         let mut must_invalidate_clients = false;
         let parked = self.try_with_slot_control(slot, |control| {
@@ -183,6 +185,7 @@ impl NodeStorage {
                     Order::Yield => control.yield_to_rival(),
                 }
             }
+
             match control.role() {
                 Role::Owner => cluster.routing.set(slot, Route::Mine, false),
                 Role::Parked => cluster.routing.set(slot, Route::Parked, false),
@@ -190,6 +193,7 @@ impl NodeStorage {
             }
             if orders.contains(&Order::Park) { control.replica_streams() } else { Vec::new() }
         });
+
         let Some(parked) = parked else {
             self.deferred_orders.insert(slot, orders);
             return self.update_in_transit(slot);
@@ -198,6 +202,7 @@ impl NodeStorage {
 
         // After parking a slot, report at once which replicas have all its effects, so that the handoff can proceed.
         parked.iter().for_each(|outgoing| replication.report_stream_events(outgoing));
+
         self.doubtful_keys += doubtful_keys;
         self.must_invalidate_clients |= must_invalidate_clients;
         for order in &orders {

@@ -66,6 +66,7 @@ mod tests {
             let mut sent = 0;
             let mut applied = vec![0];
             let mut queue_max = 0;
+
             for now_ms in 0..10_000_usize {
                 while !window.update_and_check_full(applied[now_ms.saturating_sub(round_trip_ms)], now_ms as u64) {
                     sent += 1;
@@ -74,6 +75,7 @@ mod tests {
                 applied.push(sent.min(applied[now_ms] + 1));
                 queue_max = queue_max.max(sent - applied[now_ms]);
             }
+
             assert!(sent > 8000 && queue_max < 30 + 2 * round_trip_ms as u64, "{round_trip_ms}: {sent}, {queue_max}");
         }
     }

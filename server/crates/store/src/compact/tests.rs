@@ -92,10 +92,12 @@ fn strings_shrink_and_are_read_as_before() {
     let page = |number| (format!("page:{number}"), (0..100).flat_map(|part| record(2, number + part)).collect());
     fill(&store, 0..4000, user_key_and_value);
     fill(&store, 0..200, page);
+
     let mut ks = keyspace(&store);
     let usage =
         |ks: &mut Keyspace<'_>| with_key(ks, "user:7", |ks, key| ks.peek(key).unwrap().uncompressed_memory_usage());
     let before = usage(&mut ks);
+
     run_compaction_rounds(&mut Compactor::new(&store, &NoDefragHints), TASK, 0..3);
     assert_eq!((store.savings().values, store.savings().dictionaries), (4200, 2));
     assert!(compression_ratio(&store) > 4.0, "{}", compression_ratio(&store));
@@ -103,6 +105,7 @@ fn strings_shrink_and_are_read_as_before() {
         (0..4000).map(user_key_and_value).chain((0..200).map(page)).all(|(name, value)| get(&mut ks, &name) == value)
     );
     assert_eq!(usage(&mut ks), before);
+
     drop(ks.flush(Some(0), &mut crate::slots::SlotMask::all()));
     assert_eq!(store.savings(), Savings::default());
 }
@@ -176,16 +179,19 @@ fn string_that_is_changed_in_place_stays_plain_until_it_is_replaced() {
     let mut ks = keyspace(&store);
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 0..2);
+
     with_key(&mut ks, "user:1", |ks, key| ks.resize_string(key, 600).unwrap());
     with_key(&mut ks, "user:2", |ks, key| ks.string_bytes_mut(key).unwrap().unwrap()[0] = b'x');
     with_key(&mut ks, "user:3", |ks, key| ks.set_deadline(key, Some(9)));
     assert!(is_compressed(&mut ks, "user:3"));
+
     run_compaction_rounds(&mut compactor, TASK, 2..3);
     assert!(
         get(&mut ks, "user:1").starts_with(&user_key_and_value(1).1)
             && get(&mut ks, "user:2")[1..] == user_key_and_value(2).1[1..]
     );
     assert_eq!(store.savings().values, 2998);
+
     fill(&store, 1..3, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 3..4);
     assert_eq!(store.savings().values, 3000);
@@ -214,6 +220,7 @@ fn string_that_is_read_often_becomes_plain_if_there_is_room() {
     let mut ks = keyspace(&store);
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 0..2);
+
     for (room_bytes, stays_compressed) in [(100, true), (1000, false)] {
         (0..100).for_each(|_| drop(get(&mut ks, "user:5")));
         (0..3000).for_each(|number| drop(get(&mut ks, &user_key_and_value(number).0)));
@@ -221,8 +228,10 @@ fn string_that_is_read_often_becomes_plain_if_there_is_room() {
         compactor.decompress_hot_strings(room_bytes);
         assert_eq!(is_compressed(&mut ks, "user:5"), stays_compressed);
     }
+
     run_compaction_rounds(&mut compactor, TASK, 3..4);
     assert_eq!(store.savings().values, 2999);
+
     run_compaction_rounds(&mut compactor, TASK, 70..72);
     assert_eq!(store.savings().values, 3000);
 }
@@ -231,9 +240,11 @@ fn string_that_is_read_often_becomes_plain_if_there_is_room() {
 fn random_bytes_get_no_dictionary_and_do_not_spoil_other_strings() {
     let store = Store::new(1);
     let mut compactor = Compactor::new(&store, &NoDefragHints);
+
     fill(&store, 0..4000, |number| (format!("blob:{number}"), incompressible_bytes(number)));
     run_compaction_rounds(&mut compactor, TASK, 0..2);
     assert_eq!(store.savings(), Savings::default());
+
     fill(&store, 0..6000, |number| {
         if number % 2 == 0 {
             user_key_and_value(number)
@@ -242,6 +253,7 @@ fn random_bytes_get_no_dictionary_and_do_not_spoil_other_strings() {
         }
     });
     run_compaction_rounds(&mut compactor, TASK, 2..5);
+
     let mut ks = keyspace(&store);
     assert!((0..6000).step_by(2).all(|number| is_compressed(&mut ks, &user_key_and_value(number).0)));
     assert_eq!(store.savings().dictionaries, 1);
@@ -281,6 +293,7 @@ fn dictionaries_follow_the_values_and_stay_few() {
     let mut compactor = Compactor::new(&store, &NoDefragHints);
     let task = CompactionTask { limit_bytes: 32 << 20, ..TASK };
     let pair = |number: usize| (user_key_and_value(number).0, record(number as u64 / 4000, number));
+
     for kind in 0..8 {
         let before = store.savings().stored_bytes;
         fill(&store, kind * 4000..(kind + 1) * 4000, pair);
@@ -290,6 +303,7 @@ fn dictionaries_follow_the_values_and_stay_few() {
         // strings that used them grow again.
         assert!(kind > 2 || store.savings().stored_bytes - before < 4000 * 500 / 3, "{kind}: {:?}", store.savings());
     }
+
     let mut ks = keyspace(&store);
     assert!((0..32_000).map(pair).all(|(name, value)| get(&mut ks, &name) == value));
 }
@@ -335,10 +349,12 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
             self.0.set(self.0.get() + 1);
         }
     }
+
     let store = Store::new(1);
     let pages = AllSparse::default();
     let mut compactor = Compactor::new(&store, &pages);
     let mut ks = keyspace(&store);
+
     fill(&store, 0..3000, user_key_and_value);
     run_compaction_rounds(&mut compactor, TASK, 0..2);
     let sized =
@@ -347,6 +363,7 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
     let mut hash = Hash::default();
     hash.insert(b"field", &incompressible_bytes(1), 0, &EncodingLimits::default());
     with_key(&mut ks, "hash", |ks, key| ks.put_object(key, crate::object::Object::Hash(hash.clone()), Ttl::At(7)));
+
     let savings = store.savings();
     pages.0.set(0);
     run_compaction_rounds(
@@ -354,6 +371,7 @@ fn entries_of_each_form_are_the_same_after_their_blocks_have_moved() {
         CompactionTask { strings: CompressionScope::None, defragments: true, ..TASK },
         2..3,
     );
+
     assert!(pages.0.get() > 3400);
     assert!(
         (0..3000).map(user_key_and_value).chain((0..400).map(sized)).all(|(name, value)| get(&mut ks, &name) == value)
@@ -381,6 +399,7 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     for (name, hash) in (0..2000).map(session_key_and_hash) {
         with_key(&mut ks, &name, |ks, key| ks.put_object(key, Object::Hash(hash), Ttl::At(9)));
     }
+
     let save = |ks: &mut Keyspace<'_>, deleted: Range<usize>| {
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         let mut records = RecordBuffer::default();
@@ -388,21 +407,25 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
         while snapshot.step(&mut records).unwrap() {}
         records.bytes_len()
     };
+
     let is_intact = |ks: &mut Keyspace<'_>, number: usize| {
         let (name, hash) = session_key_and_hash(number);
         with_key(ks, &name, |ks, key| {
             ks.read_collection::<Hash>(key).unwrap().is_some_and(|read| *read == hash && read.encoding() == "hashtable")
         })
     };
+
     let usage = |ks: &mut Keyspace<'_>| {
         ["session:0", "session:1"]
             .map(|name| with_key(ks, name, |ks, key| ks.peek(key).unwrap().uncompressed_memory_usage()))
     };
+
     let saved_bytes = save(&mut ks, 0..0);
     let plain_usage = usage(&mut ks);
     run_compaction_rounds(&mut compactor, TASK, 0..3);
     assert_eq!(usage(&mut ks), plain_usage);
     assert!(store.savings().values == 2000 && compression_ratio(&store) > 3.0, "{:?}", store.savings());
+
     for name in ["session:0", "session:1"] {
         with_key(&mut ks, name, |ks, key| {
             assert!(ks.collection_or_insert::<Hash>(key).unwrap().insert(b"new", b"", 0, &EncodingLimits::default()));
@@ -412,10 +435,12 @@ fn compressed_hashes_are_read_changed_and_saved_as_plain_ones() {
     assert!((0..100).all(|_| is_intact(&mut ks, 10) && is_intact(&mut ks, 11)));
     run_compaction_rounds(&mut compactor, TASK, 3..4);
     assert_eq!(store.savings().values, 1998, "hot hashes are plain, and changed ones are not");
+
     (0..2000).for_each(|_| with_key(&mut ks, "session:0", |ks, key| drop(ks.collection_mut::<Hash>(key))));
     assert_eq!(store.savings().values, 1997, "a hash with many writes is plain");
     run_compaction_rounds(&mut compactor, TASK, 4..5);
     assert_eq!(store.savings().values, 1997, "and stays so for a minute");
+
     run_compaction_rounds(&mut compactor, TASK, 70..71);
     assert_eq!(store.savings().values, 2000);
     assert!((0..2000).all(|number| is_intact(&mut ks, number)));

@@ -19,6 +19,7 @@ pub(super) fn train<'a>(pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Optio
     let lens: Vec<usize> = pieces.clone().map(<[u8]>::len).collect();
     let sample = pieces.collect::<Vec<_>>().concat();
     let mut dictionary = vec![0; (sample.len() / SAMPLE_TO_DICTIONARY_RATIO_MIN).min(DICTIONARY_LEN_MAX)];
+
     let parameters = ZDICT_fastCover_params_t {
         k: 600,
         d: 8,
@@ -31,6 +32,7 @@ pub(super) fn train<'a>(pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Optio
         shrinkDictMaxRegression: 0,
         zParams: ZDICT_params_t { compressionLevel: crate::compressed::LEVEL, notificationLevel: 0, dictID: 0 },
     };
+
     let count = u32::try_from(lens.len()).ok()?;
     // SAFETY: the output has the given length, `lens` has `count` items, and their sum is the length of `sample`. The
     // library keeps none of the pointers.
@@ -41,6 +43,7 @@ pub(super) fn train<'a>(pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Optio
             ZDICT_trainFromBuffer_fastCover(out, capacity, sample.as_ptr().cast(), lens.as_ptr(), count, parameters);
         (ZDICT_isError(len) == 0).then_some(len)?
     };
+
     dictionary.truncate(len);
     Some(dictionary)
 }

@@ -146,12 +146,14 @@ impl Keyspace<'_> {
         let store = self.store();
         let now_ms = self.now_ms();
         let of = (candidates.scope, candidates.replica);
+
         for recent in store.evictor.censuses.lock().iter_mut() {
             if recent.of == of && recent.is_valid(now_ms) {
                 recent.uses_left -= 1;
                 return recent.census.clone();
             }
         }
+
         let census = Arc::new(Census::take(store, candidates));
         let uses_left = (census.candidate_count() / 4).max(USES_BEFORE_RECOUNT_MIN);
         let mut censuses = store.evictor.censuses.lock();
@@ -198,10 +200,12 @@ impl Keyspace<'_> {
                 if buckets.is_empty() {
                     break;
                 }
+
                 from = buckets.end;
                 if let Some(place) = filter.candidate_locations((db, content), buckets).next() {
                     return Some((db, place));
                 }
+
                 self.release();
                 self.hold_shard(shard);
             }

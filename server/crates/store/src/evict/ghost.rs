@@ -25,6 +25,7 @@ impl Ghost {
         if self.buckets.is_empty() {
             return false;
         }
+
         let at = self.bucket_of(hash);
         let bucket = self.buckets[at];
         let wanted = fingerprint(hash);

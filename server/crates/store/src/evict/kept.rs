@@ -43,6 +43,7 @@ impl KeptKeysMeter {
         let (index, db, position) = &mut self.cursor;
         let Some(shard) = store.try_lock(*index) else { return false };
         self.partial.1 += 1;
+
         for _ in 0..STEP_BUCKETS {
             if *db >= shard.db_count() {
                 self.shards.resize(SHARDS, (0, 0, 0));
@@ -53,6 +54,7 @@ impl KeptKeysMeter {
                 self.cursor = ((*index + 1) % SHARDS, 0, 0);
                 break;
             }
+
             let content = shard.db(*db).filter(|_| keep.exempts_database(*db) || !keep.prefixes.is_empty());
             let next = content.and_then(|content| {
                 let table_bytes = content.table.memory_usage() / content.table.len().max(1);

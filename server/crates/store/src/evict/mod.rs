@@ -221,11 +221,13 @@ impl Store {
         if self.evictor.is_on.swap(on, Release) == on {
             return;
         }
+
         for domain in &self.evictor.domains {
             *domain.queues.lock() = Queues::default();
             domain.ring_len.store(0, Relaxed);
             domain.entries.store(0, Relaxed);
         }
+
         if on {
             for shard in 0..SHARDS {
                 (0..DATABASES).for_each(|db| self.clear_eviction_bits(shard, db));
@@ -255,11 +257,13 @@ impl Store {
         if !evictor.is_on.load(Acquire) || self.is_script_overdue() {
             return false;
         }
+
         for _ in 0..MOVED_TO_MAIN_PER_BATCH_MAX {
             let len_max = (evictor.entries() * SMALL_QUEUE_PERCENT_MAX / 100).max(SMALL_QUEUE_LEN_MIN);
             if evictor.small_queue_len() <= len_max {
                 return false;
             }
+
             let fullest = (0..LOCK_DOMAINS).max_by_key(|&domain| evictor.domains[domain].ring_len.load(Relaxed));
             let Some(record) = fullest.and_then(|domain| evictor.pop_small_queue(domain)) else { return false };
             let mut shard = self.lock(record.shard());

@@ -70,6 +70,7 @@ impl Keyspace<'_> {
         let Some(record) = evictor.pop_small_queue(evictor.fuller_of_two_random_domains(rng.u64(..))) else {
             return false;
         };
+
         let shard = record.shard();
         self.hold_shard(shard);
         let filter = CandidateFilter::new(self.shard(shard), candidates);
@@ -84,6 +85,7 @@ impl Keyspace<'_> {
             }
             Some(self.evict_at(shard, db, place))
         });
+
         self.release();
         if let Some(hash) = evicted {
             evictor.add_to_ghost_queue(hash);
@@ -117,15 +119,18 @@ impl Keyspace<'_> {
         let hand = &self.store().evictor.domains[domain].hand;
         let shard_at = |position: usize| (position * LOCK_DOMAINS + domain) % SHARDS;
         let is_visited = |shard: usize| census.candidates_in_shard(shard) > 0 && !needs_own_clock_hand(census, shard);
+
         (0..CLOCK_HAND_STEPS_MAX).any(|_| {
             let from = hand.load(Relaxed);
             let Some(at) = (from..from + SHARDS / LOCK_DOMAINS).find(|&at| is_visited(shard_at(at))) else {
                 return false;
             };
+
             let shard = shard_at(at);
             self.hold_shard(shard);
             let victim = self.shard_mut(shard).advance_clock_hand(candidates, seen);
             let has_ended = victim.is_none() && self.shard(shard).hand == ClockHand::default();
+
             // Save the hand's new position, unless another thread has moved it in the meantime.
             let _ = hand.compare_exchange(from, (at + usize::from(has_ended)) % SHARDS, Relaxed, Relaxed);
             self.evict_and_unlock(shard, victim)
@@ -145,6 +150,7 @@ impl Shard {
             if buckets.is_empty() {
                 continue;
             }
+
             let next = ClockHand { db, bucket: buckets.end, lane: 0 };
             let mut last = next;
             let places = filter
@@ -155,9 +161,11 @@ impl Shard {
                 places.inspect(|at| last = ClockHand { db, bucket: at.bucket, lane: at.lane + 1 }),
                 seen,
             );
+
             self.hand = if victim.is_some() { last } else { next };
             return victim.map(|place| (db, place));
         }
+
         self.hand = ClockHand::default();
         None
     }
@@ -172,14 +180,17 @@ fn age_until_victim(content: &Db, places: impl Iterator<Item = Location>, seen: 
         if meta & META_IN_SMALL_QUEUE != 0 {
             continue;
         }
+
         let frequency = meta & META_FREQUENCY;
         if frequency == 0 {
             return Some(place);
         }
+
         bucket.set_meta(place.lane, frequency - 1);
         if least.is_none_or(|(least, _)| frequency < least) {
             least = Some((frequency, place));
         }
+
         *seen += 1;
         if *seen >= SPARED_KEYS_MAX {
             return least.map(|(_, place)| place);

@@ -37,6 +37,7 @@ impl Keyspace<'_> {
     ) -> bool {
         let census = self.eviction_census(candidates);
         let now_ms = self.now_ms();
+
         for _ in 0..RANDOM_SHARD_ATTEMPTS_MAX {
             let Some(shard) = census.weighted_random_shard(rng) else { break };
             self.hold_shard(shard);
@@ -48,6 +49,7 @@ impl Keyspace<'_> {
                 return true;
             }
         }
+
         self.evict_any(candidates, rng)
     }
 }

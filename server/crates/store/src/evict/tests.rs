@@ -38,6 +38,7 @@ fn large_shard_loses_the_same_share_of_its_keys_as_the_others() {
             let prefix = if number % 5 == 0 { "spread" } else { "{large}" };
             put(&mut ks, &format!("{prefix}:{number}"), Ttl::Clear);
         }
+
         assert!((0..25_000).all(|_| evict(&mut ks, Candidates::ALL, &mut rng)));
         let spread = 25_000 - store.lock(ks.key(b"large").shard()).len();
         assert!(spread.abs_diff(5000) < 300, "{spread} of 10,000 keys are left");
@@ -67,6 +68,7 @@ fn key_that_is_read_during_each_turn_of_the_hand_stays() {
     (0..50_000).for_each(|number| put(&mut ks, &number.to_string(), Ttl::Clear));
     store.set_evicting(true, Scope::All);
     let mut ks = keyspace(&store);
+
     let read_used = |ks: &mut Keyspace<'_>| {
         let is_hit = |name: &String| {
             let key = ks.key(name.as_bytes());
@@ -75,6 +77,7 @@ fn key_that_is_read_during_each_turn_of_the_hand_stays() {
         };
         (0..50_000).step_by(10).map(|number| number.to_string()).filter(is_hit).count()
     };
+
     assert_eq!(read_used(&mut ks), 5000);
     assert!((0..30_000).all(|_| ks.evict_s3fifo(Candidates::ALL, &mut rng)));
     // Allow a few of the read keys to be evicted: when a table shrinks, the clock hand passes some keys twice.

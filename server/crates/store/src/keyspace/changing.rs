@@ -11,6 +11,7 @@ impl<'s> Keyspace<'s> {
         if self.store.snapshot.is_on() {
             self.snapshot_before_write(key);
         }
+
         let table = &self.db_mut(key).table;
         let place = table.find(key.hash, key.bytes)?;
         let entry = table.entry(place);
@@ -21,6 +22,7 @@ impl<'s> Keyspace<'s> {
             self.db_mut(key).table.shrink_if_sparse();
             return None;
         }
+
         Some(place)
     }
 
@@ -67,6 +69,7 @@ impl<'s> Keyspace<'s> {
             Some(old) => (old.deadline_ms(), old.access_clock(), old.marks()),
             None => (None, self.initial_access_bits(), Marks::empty()),
         };
+
         let marks = if ttl == Ttl::Keep { old_marks } else { Marks::empty() };
         let deadline_ms = match ttl {
             Ttl::Clear => None,
@@ -77,6 +80,7 @@ impl<'s> Keyspace<'s> {
             Payload::Object(Object::Hash(hash)) => hash.earliest_deadline(),
             _ => None,
         };
+
         let entry = EntryBox::new(key.bytes, payload, deadline_ms, access).with_marks(marks);
         match place {
             None => self.insert(key, entry),
@@ -88,6 +92,7 @@ impl<'s> Keyspace<'s> {
                 self.free_replaced_entry(key, place, old);
             }
         }
+
         if let Some(deadline_ms) = field_deadline_ms {
             self.note_field_deadline(key, deadline_ms);
         }
@@ -142,11 +147,13 @@ impl<'s> Keyspace<'s> {
             self.insert(key, entry);
             return Ok(());
         };
+
         let table = &mut self.db_mut(key).table;
         let mut entry = table.entry_mut(place);
         if entry.as_ref().value().as_string().is_none() {
             return Err(WrongType);
         }
+
         entry.as_ref().mark_raw();
         if let Some(bytes) = entry.long_string_mut() {
             bytes.resize(len, 0);
@@ -155,11 +162,13 @@ impl<'s> Keyspace<'s> {
         if entry.resize_embedded(len) {
             return Ok(());
         }
+
         table.update(place, |old| {
             let view = old.as_ref();
             let mut bytes = Vec::with_capacity(len);
             view.value().as_string().unwrap_or_default().append_to(&mut bytes);
             bytes.resize(len, 0);
+
             let payload = match len > EMBEDDED_LEN_MAX {
                 true => Payload::Shared(Arc::new(LongString::from_single_piece(bytes))),
                 false => Payload::Bytes(&bytes),
@@ -180,6 +189,7 @@ impl<'s> Keyspace<'s> {
             Some(Value::Flat(flat)) => flat.kind() == T::KIND && flat.is_empty(),
             _ => false,
         };
+
         if is_empty && self.remove(key) {
             // Avoid `notify_change`, which would record a deletion in the change list. Suppose this node pops a list's
             // last element during a partition, while the other side pushes more. When the partition heals, a recorded

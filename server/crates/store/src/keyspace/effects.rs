@@ -50,10 +50,12 @@ impl<'s> Keyspace<'s> {
         if !self.store.records_effects() {
             return;
         }
+
         let kind = if self.command_context.client_id == 0 { ChangeKind::Lapse } else { kind };
         let store = self.store;
         let at_ms = self.change_time_ms();
         let db = self.command_context.db as u8;
+
         // The entry needs the sequence number of this change. An owner advances the slot's number only after the
         // command, so add 1 there. A replica has already advanced the number.
         let is_uncounted = self.command_context.role == ExpiryRole::Owner;
@@ -191,6 +193,7 @@ impl<'s> Keyspace<'s> {
         let retention = self.options.retention;
         let forwarded =
             self.command_context.write_id.zip(reply).map(|(id, reply)| RemoteWrite { id, reply, retention });
+
         for &(_, slot) in &pending.sort_by_slot() {
             if !self.holds(usize::from(slot) % SHARDS) {
                 continue;
@@ -200,6 +203,7 @@ impl<'s> Keyspace<'s> {
                 self.note_written_slot(WrittenSlot { slot, at });
             }
         }
+
         pending.clear();
         (self.effects.pending, self.effects.wakes) = (pending, wakes);
     }

@@ -57,6 +57,7 @@ impl Keyspace<'_> {
             self.store.invalidated.add(self.command_context.db, &walk.prefix, self.now_ms());
             walk.shard = shards.start;
         }
+
         while walk.shard < shards.end && work < ENTRIES_PER_STEP {
             self.hold_shard(walk.shard);
             work += self.invalidate_in_shard(walk, ENTRIES_PER_STEP - work);
@@ -65,6 +66,7 @@ impl Keyspace<'_> {
         if shards.len() > 1 {
             self.release();
         }
+
         self.skip_command_replication();
         self.shield.is_invalidating = walk.shard == shards.end;
         self.shield.is_invalidating
@@ -76,6 +78,7 @@ impl Keyspace<'_> {
         let db = self.command_context.db;
         let shard = walk.shard;
         let owned = walk.slots.retain_owned_in_shard(shard, self.shard(shard));
+
         let mut found = Vec::<Box<[u8]>>::new();
         let mut work = if owned.is_empty() { 1 } else { DELETION_COST_IN_ENTRIES };
         let content = self.shard(shard).db(db).filter(|content| content.table.len() > 0 && !owned.is_empty());
@@ -94,6 +97,7 @@ impl Keyspace<'_> {
                 }
             }
         });
+
         for bytes in &found {
             let key = self.key(bytes);
             if self.remove(&key) {
@@ -102,6 +106,7 @@ impl Keyspace<'_> {
                 self.record_effect(&key, &[b"DEL", key.bytes]);
             }
         }
+
         if walk.position.is_none() {
             self.add_flush_to_change_lists(shard, owned);
             walk.shard += 1;
@@ -115,10 +120,12 @@ impl Keyspace<'_> {
         if !self.records_effects() || self.database().whole_slot().is_some() {
             return;
         }
+
         let limits = self.store.changes();
         let at_ms = self.change_time_ms();
         let db = self.command_context.db as u8;
         self.flush_effects(None);
+
         for slot in slots.indexes().map(|index| (index * SHARDS + shard) as u16) {
             let seq = self.shard(shard).position(slot).seq + 1;
             self.shard_mut(shard)

@@ -135,6 +135,7 @@ impl<'s> Keyspace<'s> {
         if let [one] = shards[..] {
             return self.lock_one(one, patience);
         }
+
         self.release();
         let mut guards = std::mem::take(&mut self.locks.buffer);
         while let Some(&shard) = shards.get(guards.len()) {
@@ -146,6 +147,7 @@ impl<'s> Keyspace<'s> {
                 }
             }
         }
+
         self.locks.held = HeldShards::Many(guards);
         Ok(())
     }
@@ -168,6 +170,7 @@ impl<'s> Keyspace<'s> {
             return true;
         }
         let Some(guard) = self.store.lock_until(shard, deadline) else { return false };
+
         let mut guards = match std::mem::replace(&mut self.locks.held, HeldShards::None) {
             HeldShards::None => Vec::new(),
             HeldShards::One(held, guard) => vec![(held, guard)],
@@ -192,6 +195,7 @@ impl<'s> Keyspace<'s> {
                 self.locks.buffer = guards;
             }
         }
+
         if !self.locks.garbage.is_empty() {
             self.locks.garbage.clear();
         }

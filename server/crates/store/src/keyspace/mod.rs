@@ -332,11 +332,13 @@ impl<'s> Keyspace<'s> {
             let db = self.command_context.db;
             self.shard_mut(key.shard()).snapshot_large_values_before_write(db, Some(key.bytes));
         }
+
         let db = self.db_mut(key);
         let entry = db.table.remove(key.hash, place);
         db.track_deadline_change(entry.as_ref().deadline_ms(), None);
         db.forget_field_deadlines(key.bytes);
         *db.slot_key_count_mut(key.slot) -= 1;
+
         if self.store.evictor.is_on() {
             self.store.evictor.note_keys_removed(key.shard(), 1);
         }
@@ -352,10 +354,12 @@ impl<'s> Keyspace<'s> {
         };
         let key = self.store.key(db, &bytes);
         let selected = std::mem::replace(&mut self.command_context.db, db);
+
         let entry = self.unlink_and_shrink(&key, place);
         self.store.note_eviction(db, entry.as_ref(), self.now_ms());
         // Do not free the entry in the background: a write is waiting for this memory.
         self.locks.garbage.push(entry);
+
         self.counts.evicted += 1;
         self.record_background_effect(&key, &[crate::evict::EVICTION_EFFECT, &bytes]);
         self.notify_background_change(&key, EventClass::EVICTED, "evicted");
@@ -487,6 +491,7 @@ impl<'s> Keyspace<'s> {
             self.sample_read(key, found, touch, count(&self.lookups.hits));
             return found;
         }
+
         if counts_miss() {
             self.sample_miss(key, touch, count(&self.lookups.misses));
         }
@@ -513,6 +518,7 @@ impl<'s> Keyspace<'s> {
             self.lookups.found_expired.set(true);
             return None;
         }
+
         if touch {
             self.note_access(entry);
             if self.lookups.counts_frequency {
@@ -588,9 +594,11 @@ impl<'s> Keyspace<'s> {
         {
             self.invalidate_tokens(key);
         }
+
         if class == EventClass::HASH {
             self.queue_for_compression(key);
         }
+
         self.signal_modified_as(key, change_kind_of_event(event));
         self.sample_change(key, class, event);
         self.publish_event(key, class, event);
@@ -615,6 +623,7 @@ impl<'s> Keyspace<'s> {
     fn signal_modified_as(&mut self, key: &Key<'_>, kind: ChangeKind) {
         self.counts.changes += 1;
         self.add_to_change_list(key, kind);
+
         let db = self.command_context.db;
         let shard = self.shard_mut(key.shard());
         let observed = shard.watchers.is_some() || shard.waiters.is_some();
@@ -628,6 +637,7 @@ impl<'s> Keyspace<'s> {
                 self.ready.push((db, key.bytes.into()));
             }
         }
+
         if self.interest.is_tracking() {
             self.observer.on_key_invalidated(self.command_context.client_id, db, key.bytes);
         }

@@ -329,6 +329,7 @@ impl<'s> Keyspace<'s> {
         if found == KeyState::InDoubt && self.load_records_mut(key).untracked_load_doubt_ms(times, now) > 0 {
             return None;
         }
+
         let waiters = self.shard(key.shard()).waiters.as_ref().map_or(0, |waiters| waiters.queue_len(db, key.bytes));
         let limit_ms = fetch.and_then(|fetch| fetch.wait_ms).unwrap_or(rule.options.queue_wait_ms());
         let reader = Reader {
@@ -341,6 +342,7 @@ impl<'s> Keyspace<'s> {
             blocks: client.patience == LoadWaitMode::Blocks,
             has_token: fetch.is_some(),
         };
+
         let times =
             RuleTimes { lease_ms: lease_ms.min(fetch.and_then(|fetch| fetch.lease_ms).unwrap_or(lease_ms)), ..times };
         let ended = &self.store.ended_holders;
@@ -350,9 +352,11 @@ impl<'s> Keyspace<'s> {
         {
             tally.end_load(lease, LoadEnd::Exchanged, lease_ms, now);
         }
+
         let verdict = load
             .decide_read(found, reader, times, now, || tally.try_begin_load(share, reader.has_token, lease_ms, now));
         let is_leased = load.is_leased(times.lease_ms, now);
+
         match verdict {
             ReadVerdict::Value if is_leased || found == KeyState::Due && !load.was_existence_just_shown(now) => {
                 tally.count_avoided_load()
@@ -451,21 +455,25 @@ impl<'s> Keyspace<'s> {
             self.note_unprotected_change(key);
             return None;
         };
+
         self.undo_removal(key);
         let times = rule.effective_times();
         let now = self.wrapping_now();
         self.shield.is_invalidating |= self.peek(key).is_some();
         let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
+
         // With `LEASE auto`, some loads take longer than the lease. If the key has changed during such a load, the SET
         // that ends the load may bring the old value, even after the lease has expired.
         let is_outdated = rule.options.lease_ms.is_none()
             && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
+
         let is_same = !expects_set && value.is_some_and(|value| self.holds_string(key, value));
         let is_lock = writer == WriterKind::Adding && !self.may_be_loading(key) && !self.is_being_reloaded(key);
         let fill =
             self.load_record_or_insert(key, rule).map(|load| load.record_set(is_same, times, now)).unwrap_or_default();
         self.end_successful_load(rule, fill);
         rule.tally.symptoms.note_set(key.hash, self.now_ms());
+
         if writer == WriterKind::Script || is_lock {
             return Some(ShieldedTtl { ttl, marks: Marks::NEVER_DUE });
         }
@@ -506,15 +514,18 @@ impl<'s> Keyspace<'s> {
     pub fn finish_protected_hash_write(&mut self, key: &Key<'_>) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         self.undo_removal(key);
+
         let fill = self
             .load_record_mut(key)
             .map(|load| load.record_hash_write(rule.effective_times(), now))
             .unwrap_or_default();
         self.end_successful_load(rule, fill);
+
         let doubt_ms = fill.doubt_ms.max(self.untracked_change_doubt_ms(rule, key, now));
         if doubt_ms == 0 || self.peek(key).is_none_or(|entry| entry.marks().contains(Marks::IN_DOUBT)) {
             return;
         }
+
         let ShieldedTtl { ttl, marks } = self.shielded_ttl(rule, key, Ttl::Keep, doubt_ms);
         self.set_deadline(key, ttl.deadline_ms());
         self.set_marks(key, marks);
@@ -569,6 +580,7 @@ impl<'s> Keyspace<'s> {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else {
             return self.note_unprotected_change(key);
         };
+
         self.shield.is_invalidating = true;
         let times = rule.effective_times();
         let Some(load) = self.load_record_or_insert(key, rule) else { return };
@@ -577,6 +589,7 @@ impl<'s> Keyspace<'s> {
         let before = *load;
         load.note_change(times, now);
         self.end_load(rule, useless, LoadEnd::Fruitless);
+
         if self.effects.is_transaction && self.shield.replaced.len() < UNDOABLE_REMOVALS_MAX {
             self.shield.replaced.push((record_id(self.command_context.db, key), before));
         }
@@ -656,6 +669,7 @@ impl<'s> Keyspace<'s> {
             self.release_lease(key, token, None);
             return None;
         };
+
         self.end_successful_load(rule, fill);
         Some(self.shielded_ttl(
             rule,
@@ -696,22 +710,27 @@ impl<'s> Keyspace<'s> {
         };
         let gap_ms = self.untracked_change_doubt_ms(rule, key, token.leased_at());
         let Some(load) = self.load_record_mut(key) else { return false };
+
         // A lagging origin may not have a new row yet, so cache the absence only briefly.
         let doubt_ms = load.token_doubt_ms(token, rule.effective_times(), now).max(gap_ms);
         let absent_ms = absent_ms.map(|ms| if doubt_ms > 0 { ms.min(doubt_ms) } else { ms });
+
         let lease = load.release_lease(token);
         let absent_until = absent_ms.filter(|_| load.accepts(token)).map(|ms| now.after_ms(ms));
         absent_until.into_iter().for_each(|until| load.note_absent_at_origin(until));
         self.end_load(rule, lease, if absent_until.is_some() { LoadEnd::Loaded } else { LoadEnd::Fruitless });
+
         if let Some(place) = absent_until.and_then(|_| self.locate_for_write(key)) {
             let outdated = self.unlink_and_shrink(key, place);
             self.free_entry(outdated);
             self.notify_change(key, EventClass::GENERIC, "del");
             self.record_effect(key, &[b"DEL", key.bytes]);
         }
+
         if self.shard(key.shard()).waiters.as_ref().is_some_and(|waiters| waiters.has_waiters(db, key.bytes)) {
             self.ready.push((db, key.bytes.into()));
         }
+
         if absent_ms.is_some() { absent_until.is_some() } else { lease.is_some() }
     }
 }

@@ -68,9 +68,11 @@ impl<'s> Keyspace<'s> {
             sizes: [0; DATABASES],
             has_field_deadlines: false,
         };
+
         let unsaved_of =
             |shard| Box::new(UnsavedKeys::new(ShardSlots::filtered(shard, &wanted), format_and_time, copied_bytes_max));
         let unsaved: Vec<_> = (0..SHARDS).map(unsaved_of).collect();
+
         self.hold_all();
         for (index, unsaved) in unsaved.into_iter().enumerate() {
             let shard = self.shard_mut(index);
@@ -80,6 +82,7 @@ impl<'s> Keyspace<'s> {
             }
             shard.unsaved = Some(unsaved);
         }
+
         store.snapshot.is_aborted.store(false, Relaxed);
         store.snapshot.holds_flushed.store(false, Relaxed);
         store.snapshot.is_on.store(true, Relaxed);
@@ -95,6 +98,7 @@ impl<'s> Keyspace<'s> {
         let running = &self.store().snapshot;
         let shard = self.shard_mut(key.shard());
         shard.snapshot_large_values_before_write(db, Some(key.bytes));
+
         if shard.unsaved.as_mut().is_some_and(|unsaved| unsaved.claim_for_saving(db, key.slot, key.hash))
             && let (Some(entry), Some(unsaved)) = (self.peek_including_expired(key), &self.shard(key.shard()).unsaved)
         {
@@ -121,13 +125,16 @@ impl Snapshot<'_> {
             put_entry_unless_expired(records, db, entry.as_ref(), self.format_and_time);
             return Ok(true);
         }
+
         if self.shard == SHARDS {
             return Ok(false);
         }
+
         let mut shard = self.store.lock(self.shard);
         if self.store.snapshot.is_aborted.load(Relaxed) {
             return Err(SnapshotAborted);
         }
+
         let mut unsaved = shard.unsaved.take_if(|unsaved| !unsaved.has_failed).ok_or(SnapshotAborted)?;
         let pieces = std::mem::take(&mut unsaved.pieces_ahead);
         let removed = unsaved.removed.pop_if(|_| unsaved.large.is_empty());
@@ -136,12 +143,14 @@ impl Snapshot<'_> {
         if has_more {
             shard.unsaved = Some(unsaved);
         }
+
         // Unlock now, so that flushed tables are freed outside the lock.
         drop(shard);
         records.append(&pieces);
         removed
             .into_iter()
             .for_each(|(db, entry)| put_entry_unless_expired(records, db, entry.as_ref(), self.format_and_time));
+
         self.shard += usize::from(!has_more);
         Ok(true)
     }
@@ -183,11 +192,13 @@ impl Shard {
             if records.bytes_len() >= len_max || self.save_large_collection_piece(unsaved, records) {
                 break;
             }
+
             let (db, position) = unsaved.cursor;
             let mut large = Vec::new();
             if db >= self.db_count() {
                 return false;
             }
+
             let content = unsaved.flushed_table(db).or(self.db(db));
             let next = content.filter(|content| content.len_in_slots(unsaved.slots) > 0).and_then(|content| {
                 content.table.scan(position, |entry| {
@@ -277,11 +288,13 @@ mod tests {
         let db = [0, 1, 9][rng.usize(..3)];
         let name = format!("k{}", rng.u32(..9000)).into_bytes();
         ks.select_db(db);
+
         if rng.u16(..4000) == 0 {
             drop(ks.flush(Some(db), &mut crate::slots::SlotMask::all()));
             ks.release();
             return content.retain(|(of, _), _| *of != db);
         }
+
         let key = ks.key(&name);
         ks.hold_shard(key.shard());
         if rng.u8(..4) == 0 {
@@ -304,6 +317,7 @@ mod tests {
         for _ in 0..2 {
             (0..10_000).for_each(|_| write_at_random(&mut ks, &mut rng, &mut content));
             let wanted = content.clone();
+
             let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
             let mut writer = Writer::begin(Vec::new(), None).unwrap();
             let mut records = RecordBuffer::default();
@@ -313,6 +327,7 @@ mod tests {
             writer.write(&mut records).unwrap();
             snapshot.take_saved_old_values(&mut records);
             writer.write(&mut records).unwrap();
+
             let mut saved = ValuesByDbAndKey::new();
             file::read(&mut &writer.finish().unwrap()[..], &EncodingLimits::default(), |record| {
                 let Record::Key { db, key, value: RestoredValue::String(value), .. } = record else {

@@ -39,6 +39,7 @@ impl Keyspace<'_> {
             self.insert_string(key, value.as_ref(), Ttl::Clear);
             return Ok(());
         };
+
         let old = self.db_mut(key).table.entry(place).value().as_bytes().ok_or(WrongType)?;
         let value = change(Some(&old))?;
         self.overwrite(key, place, value.as_ref(), Ttl::Keep);
@@ -58,12 +59,14 @@ impl Keyspace<'_> {
         let view = entry.as_ref();
         let old_deadline_ms = view.deadline_ms();
         let access = view.access_clock();
+
         let marks = if ttl == Ttl::Keep { view.marks() } else { Marks::empty() };
         let deadline_ms = match ttl {
             Ttl::Clear => None,
             Ttl::Keep => old_deadline_ms,
             Ttl::At(deadline_ms) => Some(deadline_ms),
         };
+
         if old_deadline_ms.is_some() == deadline_ms.is_some()
             && entry.resize_embedded(value.len())
             && entry.set_deadline_in_place(deadline_ms)
@@ -77,6 +80,7 @@ impl Keyspace<'_> {
             }
             return;
         }
+
         if old_deadline_ms.is_some() == deadline_ms.is_some()
             && entry.overwrite(value)
             && entry.set_deadline_in_place(deadline_ms)
@@ -85,6 +89,7 @@ impl Keyspace<'_> {
             db.track_deadline_change(old_deadline_ms, deadline_ms);
             return;
         }
+
         db.track_deadline_change(old_deadline_ms, deadline_ms);
         let entry = EntryBox::new(key.bytes, Payload::Bytes(value), deadline_ms, access).with_marks(marks);
         let old = db.table.replace(place, entry);

@@ -90,6 +90,7 @@ impl Decoder<'_, '_> {
                 },
                 _ => ziplist::for_each,
             };
+
             let node = self.input.read_string()?;
             unpack(&node, &mut |element| {
                 list.push_back(element.as_bytes(&mut itoa::Buffer::new()), self.limits);
@@ -106,6 +107,7 @@ impl Decoder<'_, '_> {
             let is_new = set.add(member.as_bytes(&mut itoa::Buffer::new()), limits);
             if is_new { Ok(()) } else { Err(Malformed) }
         };
+
         match kind {
             kind::SET => {
                 for _ in 0..self.input.read_count()? {
@@ -157,6 +159,7 @@ impl Decoder<'_, '_> {
         let mut value = Vec::new();
         let layout = (kind != kind::HASH).then_some(format);
         let earliest_ms = if kind == kind::HASH_DEADLINES { self.input.read_time_ms()?.ok_or(Malformed)? } else { 1 };
+
         for _ in 0..self.input.read_count()? {
             let relative_ms =
                 if layout == Some(Format::Redis) { self.input.read_number()?.checked_sub(1) } else { None };
@@ -168,6 +171,7 @@ impl Decoder<'_, '_> {
             };
             add_field(&mut hash, (&field, &value), deadline_ms, self.limits)?;
         }
+
         Ok(hash)
     }
 
@@ -183,10 +187,12 @@ impl Decoder<'_, '_> {
         if kind == kind::HASH_DEADLINES_LISTPACK {
             self.input.read_time_ms()?;
         }
+
         let packed = self.input.read_string()?;
         let mut hash = Hash::default();
         let mut items = listpack::Items::new(&packed)?;
         let [mut field_digits, mut value_digits] = [itoa::Buffer::new(); 2];
+
         while let Some(field) = items.next()? {
             let value = items.next_required()?;
             let deadline_ms = u64::try_from(items.next_integer()?).map_err(|_| Malformed)?;

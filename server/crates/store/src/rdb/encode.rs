@@ -77,6 +77,7 @@ pub(super) fn collection_piece(
     from: usize,
 ) -> Option<usize> {
     let earliest = Hash::from_object(object).and_then(Hash::earliest_deadline).map(|earliest_ms| (format, earliest_ms));
+
     if from == 0 {
         match object {
             Object::List(_) => type_and_key(out, kind::LIST, Some(key)),
@@ -87,6 +88,7 @@ pub(super) fn collection_piece(
         }
         len(out, if let Object::Stream(stream) = object { stream.log.nodes().len() } else { object.len() });
     }
+
     let count = match object {
         Object::List(list) => encode_collection_piece(out, list.iter_from(from), byte_string),
         Object::Set(set) => encode_collection_piece(out, (from..).map_while(|at| set.at(at)), item_as_string),
@@ -98,6 +100,7 @@ pub(super) fn collection_piece(
         }
         Object::Stream(stream) => encode_collection_piece(out, stream.log.nodes().skip(from), super::stream::put_node),
     };
+
     if let (0, Object::Stream(stream)) = (count, object) {
         super::stream::put_metadata_and_groups(out, stream);
     }
@@ -145,8 +148,10 @@ fn hash_field(
     if let Some((Format::Redis, earliest_ms)) = earliest {
         number(out, deadline_ms.map_or(0, |deadline_ms| deadline_ms - earliest_ms + 1));
     }
+
     byte_string(out, field);
     byte_string(out, value);
+
     if let Some((Format::Valkey, _)) = earliest {
         let deadline_ms = deadline_ms.map_or(NO_DEADLINE, |ms| i64::try_from(ms).unwrap_or(i64::MAX));
         out.extend_from_slice(&deadline_ms.to_le_bytes());
@@ -196,6 +201,7 @@ pub(super) fn byte_string(out: &mut Vec<u8>, bytes: &[u8]) {
             return out.extend_from_slice(&word.to_le_bytes());
         }
     }
+
     len(out, bytes.len());
     out.extend_from_slice(bytes);
 }

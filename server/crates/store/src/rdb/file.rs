@@ -207,6 +207,7 @@ impl FileReader<'_> {
                 first => break first,
             }
         };
+
         let record = match first {
             opcode::AUX => {
                 input.read_string_into(&mut self.name)?;
@@ -251,6 +252,7 @@ impl FileReader<'_> {
 /// Skips a module's data: the id of its type, and values with a tag each. Returns the name of the type.
 fn skip_module(input: &mut Input<'_>) -> Result<String, Malformed> {
     const MODULE_NAME_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
     // The id packs the type's name (nine characters of six bits each) and a ten-bit version.
     let id = input.read_number()?;
     loop {

@@ -95,10 +95,12 @@ impl<'a> Input<'a> {
         stream.passed += self.at as u64;
         buffer.copy_within(self.at..self.end, 0);
         (self.at, self.end) = (0, self.end - self.at);
+
         if buffer.len() > 4 * READ_LEN {
             buffer.truncate(self.end);
             buffer.shrink_to_fit();
         }
+
         while self.end < len {
             buffer.resize(buffer.len().max(self.end + READ_LEN), 0);
             match stream.source.read(&mut buffer[self.end..]) {

@@ -11,6 +11,7 @@ pub(super) fn for_each<'a>(
     let mut reader = Reader::new(bytes);
     let width = u32::from_le_bytes(reader.read_array()?);
     let count = u32::from_le_bytes(reader.read_array()?);
+
     let mut last = None;
     for _ in 0..count {
         let member = match width {
@@ -19,11 +20,13 @@ pub(super) fn for_each<'a>(
             8 => i64::from_le_bytes(reader.read_array()?),
             _ => return Err(Malformed),
         };
+
         if last.is_some_and(|last| last >= member) {
             return Err(Malformed);
         }
         last = Some(member);
         visit(Item::Int(member))?;
     }
+
     if reader.is_at_end() { Ok(()) } else { Err(Malformed) }
 }

@@ -80,6 +80,7 @@ fn decode_entry<'a>(reader: &mut Reader<'a>, first: u8) -> Result<(Item<'a>, usi
     let string = |reader: &mut Reader<'a>, header_len: usize, len: usize| {
         Ok((Item::Bytes(reader.read_bytes(len)?), header_len.checked_add(len).ok_or(Malformed)?))
     };
+
     Ok(match first {
         0x00..=0x7f => (Item::Int(i64::from(first)), 1),
         0x80..=0xbf => string(reader, 1, usize::from(first & 0x3f))?,
@@ -146,6 +147,7 @@ impl ListpackBuilder {
             Item::Int(integer) => return self.push_integer(integer),
             Item::Bytes(bytes) => bytes,
         };
+
         let begin = self.entries.len();
         match bytes.len() {
             len @ 0..0x40 => self.entries.push(0x80 | len as u8),
@@ -174,6 +176,7 @@ impl ListpackBuilder {
             -0x8000_0000..0x8000_0000 => (0xf3, 4),
             _ => (0xf4, 8),
         };
+
         self.entries.push(first);
         self.entries.extend_from_slice(&bytes[..width]);
         self.end_entry(begin);

@@ -12,6 +12,7 @@ pub(super) fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > compressed.len().saturating_mul(EXPANSION_MAX) {
         return None;
     }
+
     let mut out = Vec::with_capacity(len);
     let mut rest = compressed;
     while let Some((&control, behind)) = rest.split_first() {
@@ -27,19 +28,23 @@ pub(super) fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
                 rest = behind;
                 run += usize::from(more);
             }
+
             let (&low, behind) = rest.split_first()?;
             rest = behind;
             let distance = (usize::from(control & 0x1f) << 8 | usize::from(low)) + 1;
             let start = out.len().checked_sub(distance)?;
+
             // Copy byte by byte: the source may overlap the bytes being written, which repeats them.
             for at in start..start + run + 2 {
                 out.push(*out.get(at)?);
             }
         }
+
         if out.len() > len {
             return None;
         }
     }
+
     (out.len() == len).then_some(out)
 }
 

@@ -179,11 +179,13 @@ pub fn restore(
     let (body, format) = checked_body(payload, checks)?;
     let (kind, body) =
         body.split_first().filter(|(kind, _)| supports_type(format, **kind)).ok_or(RestoreError::Format)?;
+
     let mut input = Input::of_payload(body, checks.expanded_len_max);
     let value = decode::value(&mut input, *kind, format, limits).ok().flatten().map(|value| match value {
         RestoredValue::String(bytes) => RestoredValue::String(bytes.into_owned().into()),
         RestoredValue::Object(object) => RestoredValue::Object(object),
     });
+
     if input.expansion_left.is_none() && checks.expanded_len_max < RestoreChecks::ALL.expanded_len_max {
         return Err(RestoreError::TooLarge(checks.expanded_len_max));
     }

@@ -74,6 +74,7 @@ fn encode_node(node: &Node) -> Vec<u8> {
     listpack.push_integer(node.fields().len() as i64);
     node.fields().iter().for_each(|field| listpack.push(field));
     listpack.push_integer(0);
+
     for entry in node.iter() {
         let shares_fields = entry.has_shared_fields();
         let begin = listpack.len();
@@ -81,6 +82,7 @@ fn encode_node(node: &Node) -> Vec<u8> {
         // As in Redis, the differences may wrap around.
         listpack.push_integer(entry.id.ms.wrapping_sub(node.base_id().ms) as i64);
         listpack.push_integer(entry.id.seq.wrapping_sub(node.base_id().seq) as i64);
+
         if !shares_fields {
             listpack.push_integer(entry.len() as i64);
         }
@@ -92,18 +94,21 @@ fn encode_node(node: &Node) -> Vec<u8> {
         }
         listpack.push_integer((listpack.len() - begin) as i64);
     }
+
     listpack.finish()
 }
 
 fn encode_group(out: &mut Vec<u8>, group: &Group) {
     encode_id(out, group.last_id);
     encode::number(out, group.entries_read.unwrap_or(ENTRIES_READ_UNKNOWN));
+
     encode::len(out, group.pending_len());
     for (id, pending) in group.pending_from(Id::MIN) {
         out.extend_from_slice(&id_bytes(id));
         out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
         encode::number(out, pending.deliveries);
     }
+
     encode::len(out, group.consumers_len());
     for consumer in group.consumers() {
         encode::byte_string(out, consumer.name());
@@ -132,12 +137,14 @@ pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Resu
         let base = <[u8; size_of::<Id>()]>::try_from(&*input.read_string()?).map_err(|_| Malformed)?;
         decode_node(&input.read_string()?, id_from_bytes(base), &mut stream, &mut cells, limit)?;
     }
+
     let log = &mut stream.log;
     let len = input.read_count()?;
     let last_id = decode_id(input)?;
     if len != log.len() || last_id < log.last_id {
         return Err(Malformed);
     }
+
     (log.last_id, log.added) = (last_id, len as u64);
     if kind != kind::STREAM {
         // Skip the first id: it can be derived from the entries.
@@ -147,6 +154,7 @@ pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Resu
             return Err(Malformed);
         }
     }
+
     for _ in 0..input.read_count()? {
         let name = input.read_string()?.into_owned();
         let group = decode_group(input, kind, &stream)?;
@@ -154,6 +162,7 @@ pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Resu
             return Err(Malformed);
         }
     }
+
     if kind >= kind::STREAM_4 {
         skip_idempotency_state(input)?;
     }
@@ -185,6 +194,7 @@ fn decode_node(
     let entries = items.next_count()?;
     let removed = items.next_count()?;
     let fields_len = items.next_count()?;
+
     cells.clear();
     for _ in 0..fields_len {
         cells.push_name(items.next_required()?.as_bytes(&mut itoa::Buffer::new()));
@@ -192,6 +202,7 @@ fn decode_node(
     if items.next_integer()? != 0 || fields_len == 0 {
         return Err(Malformed);
     }
+
     let mut fields = stream.log.intern_field_names(FieldNames::from_cells(cells, fields_len));
     let mut kept = 0;
     for _ in 0..entries.checked_add(removed).ok_or(Malformed)? {
@@ -202,6 +213,7 @@ fn decode_node(
         if flags & FLAG_SHARES_FIELDS == 0 && own == 0 {
             return Err(Malformed);
         }
+
         cells.clear();
         for _ in 0..own {
             cells.push_name(items.next_required()?.as_bytes(&mut itoa::Buffer::new()));
@@ -211,6 +223,7 @@ fn decode_node(
         for _ in 0..shared {
             cells.push_value(items.next_required()?.as_bytes(&mut itoa::Buffer::new()));
         }
+
         // Skip the entry's item count, which is needed only for reading backwards.
         items.next_integer()?;
         if flags & FLAG_REMOVED == 0 {
@@ -220,6 +233,7 @@ fn decode_node(
             }
         }
     }
+
     if kept == entries && items.next()?.is_none() { Ok(()) } else { Err(Malformed) }
 }
 
@@ -230,6 +244,7 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
         _ => Some(input.read_number()?).filter(|read| *read != ENTRIES_READ_UNKNOWN),
     };
     let mut group = Group::new(last_id, entries_read);
+
     // The pending entries come without their consumers. Each consumer lists its ids further on.
     let mut pending = BTreeMap::new();
     for _ in 0..input.read_count()? {
@@ -240,6 +255,7 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
             return Err(Malformed);
         }
     }
+
     for _ in 0..input.read_count()? {
         let name = input.read_string()?.into_owned();
         let seen_ms = decode_time_ms(input)?;
@@ -247,16 +263,19 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
             kind::STREAM_3.. => input.read_time_ms()?,
             _ => Some(seen_ms),
         };
+
         let consumer = group.create_consumer(&name, seen_ms).ok_or(Malformed)?;
         if let Some(created) = group.consumer_mut(consumer) {
             created.active_ms = active_ms;
         }
+
         for _ in 0..input.read_count()? {
             let id = id_from_bytes(input.read_array()?);
             let (delivered_ms, deliveries) = pending.remove(&id).ok_or(Malformed)?;
             group.assign_pending(id, PendingEntry { consumer, delivered_ms, deliveries });
         }
     }
+
     // XNACK has released these pending entries. Redis shows them with an empty consumer name, and any consumer may
     // claim them.
     for _ in 0..if kind >= kind::STREAM_5 { input.read_count()? } else { 0 } {
@@ -265,6 +284,7 @@ fn decode_group(input: &mut Input<'_>, kind: u8, stream: &Stream) -> Result<Grou
         let (consumer, _) = group.find_or_add_consumer(b"", 0);
         group.assign_pending(id, PendingEntry { consumer, delivered_ms, deliveries });
     }
+
     if pending.is_empty() { Ok(group) } else { Err(Malformed) }
 }
 

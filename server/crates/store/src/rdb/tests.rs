@@ -102,12 +102,14 @@ fn lists_of_valkey_are_decoded_in_all_encodings() {
         "12030213130000000400816102816202c12c02dffb02ff021f1f0000000400f270110104f3c0ab76ff05f400f2052a0100000009d06002ff02c31840b708b70000000200e06478e05a000366e04679e03c000148ff500079d37baf06f8c9c4",
         list(&[b"a", b"b", b"300", b"-5", b"70000", b"-9000000", b"5000000000", b"-4000", &[b'x'; 100], &[b'y'; 70]]),
     );
+
     let elements: Vec<String> = (0..12).map(|index| format!("elem{index}")).collect();
     let elements: Vec<&[u8]> = elements.iter().map(String::as_bytes).collect();
     assert_decodes_and_round_trips(
         "120302c31c230c23000000040085656c656d300660060031800600328006023306ff02c31c230c23000000040085656c656d340660060035800600368006023706ff02c320250c25000000040085656c656d3806600602390686400d023130078007023107ff500093b0e608e0a0a6d9",
         list(&elements),
     );
+
     assert_decodes_and_round_trips(
         "120201c3406f6328017878e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e0ff00e00b00017878020a0a0000000100817302ff5000b00c71bad14f3375",
         list(&[&[b'x'; 9000], b"s"]),
@@ -191,13 +193,16 @@ fn streams_of_valkey_are_decoded_with_their_groups() {
     let entries =
         ["1-1 a=1 b=text", "5-0 other=5000000000 c=d e=f", "1700000000000-3 a=300 b=y", "1700000000001-0 a=4 b=z"];
     assert_eq!(entry_lines(&stream), entries);
+
     let log = &stream.log;
     assert_eq!((log.added, log.max_removed_id, log.last_id.ms), (5, Id { ms: 1, seq: 2 }, 1_700_000_000_001));
+
     let group = stream.group(b"g").unwrap();
     assert_eq!((group.last_id, group.entries_read), (Id { ms: 1_700_000_000_000, seq: 3 }, None));
     let consumers: Vec<_> = group.consumers().map(|one| (one.name(), one.pending_len(), one.active_ms)).collect();
     let active_ms = Some(1_797_528_138_673);
     assert_eq!(consumers, [(&b"ann"[..], 2, active_ms), (b"bob", 1, active_ms), (b"cleo", 0, None)]);
+
     let owner = group.pending(Id { ms: 5, seq: 0 }).and_then(|pending| group.consumer(pending.consumer));
     assert_eq!(owner.map(|owner| owner.name()), Some(&b"ann"[..]));
     assert_eq!(stream.group(b"idle").unwrap().last_id, log.last_id);
@@ -220,6 +225,7 @@ fn streams_of_earlier_versions_get_the_missing_counters() {
     let consumer = [&b"\x01"[..], &id, &time, b"\x01\x01\x01c", &time, b"\x01", &id].concat();
     let first = with_footer(&[&b"\x0f"[..], &nodes, b"\x01\x01g\x07\0", &consumer].concat());
     let second = with_footer(&[&b"\x13"[..], &nodes, b"\x07\0\0\0\x05\x01\x01g\x07\0\x04", &consumer].concat());
+
     for (payload, added, entries_read) in [(first, 1, 1), (second, 5, 4)] {
         let stream = restore_stream(&payload);
         let group = stream.group(b"g").unwrap();
@@ -240,10 +246,12 @@ fn dump_of_a_restored_stream_stays_in_proportion_to_its_payload_and_memory() {
         for ms in 1..=2000 {
             crafted.log.append(Id { ms, seq: 0 }, std::iter::once((&name[..], &value[..])), one_node);
         }
+
         let payload = dump_of(&crafted);
         let mut restored = restore_stream(&payload);
         assert!(restored == crafted);
         assert!(dump_of(&restored).len() < 3 * payload.len(), "{name_len} {value_len}");
+
         for ms in (1..=2000).filter(|ms| ms % 40 != 0) {
             assert!(restored.log.remove(Id { ms, seq: 0 }));
         }
@@ -278,6 +286,7 @@ fn encodings_of_earlier_versions_are_decoded() {
         b"\x04\xf0\x70\x11\x01",
         b"\x05\xe0\0\0\0\0\0\x01\0\0",
     ];
+
     let body = entries.concat();
     let mut packed = (body.len() as u32 + 11).to_le_bytes().to_vec();
     packed.extend_from_slice(&(body.len() as u32).to_le_bytes());
@@ -285,12 +294,15 @@ fn encodings_of_earlier_versions_are_decoded() {
     packed.extend_from_slice(&body);
     packed.push(0xff);
     let wrapped = |kind: u8| with_footer(&[&[kind, packed.len() as u8], packed.as_slice()].concat());
+
     let elements: [&[u8]; 6] = [b"ab", b"5", b"-3", b"1000", b"70000", b"1099511627776"];
     assert_eq!(restore_with_defaults(&wrapped(kind::LIST_ZIPLIST)), Ok(list(&elements)));
     let nodes = with_footer(&[&[kind::LIST_OF_ZIPLISTS, 1, packed.len() as u8], packed.as_slice()].concat());
     assert_eq!(restore_with_defaults(&nodes), Ok(list(&elements)));
+
     let pairs: [(&[u8], &[u8]); 3] = [(b"ab", b"5"), (b"-3", b"1000"), (b"70000", b"1099511627776")];
     assert_eq!(restore_with_defaults(&wrapped(kind::HASH_ZIPLIST)), Ok(hash(&pairs)));
+
     let scored: [(&[u8], f64); 3] = [(b"ab", 5.0), (b"-3", 1000.0), (b"70000", 1_099_511_627_776.0)];
     assert_eq!(restore_with_defaults(&wrapped(kind::ZSET_ZIPLIST)), Ok(zset(&scored)));
     assert_eq!(
@@ -303,11 +315,13 @@ fn encodings_of_earlier_versions_are_decoded() {
 fn footer_and_value_have_different_errors() {
     let good = with_footer(b"\x00\x02ab");
     assert_eq!(restore_with_defaults(&good), Ok(RestoredValue::String(b"ab".to_vec().into())));
+
     for at in 0..good.len() {
         let mut bad = good.clone();
         bad[at] ^= 1;
         assert_eq!(restore_with_defaults(&bad), Err(RestoreError::Footer), "byte {at}");
     }
+
     assert_eq!(restore_with_defaults(b"short"), Err(RestoreError::Footer));
     assert_eq!(restore_with_defaults(&with_footer(b"")), Err(RestoreError::Format));
     assert_eq!(
@@ -381,6 +395,7 @@ proptest! {
             "0b100400000002000000ffffffff701101005000759b0ff4207b9e42",
             STREAM_PAYLOAD_HEX,
         ];
+
         let mut body = decode_hex(payloads[which]);
         body.truncate(body.len() - 10);
         let at = at.index(body.len());

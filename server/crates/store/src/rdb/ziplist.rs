@@ -24,6 +24,7 @@ pub(super) fn for_each<'a>(
     if total as usize != bytes.len() {
         return Err(Malformed);
     }
+
     let mut visited = 0_usize;
     loop {
         match reader.read_byte()? {
@@ -34,6 +35,7 @@ pub(super) fn for_each<'a>(
         visit(decode_entry(&mut reader)?)?;
         visited += 1;
     }
+
     let is_counted_right = count == COUNT_UNKNOWN || usize::from(count) == visited;
     if reader.is_at_end() && is_counted_right { Ok(()) } else { Err(Malformed) }
 }

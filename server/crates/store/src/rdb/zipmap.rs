@@ -17,6 +17,7 @@ pub(super) fn for_each<'a>(
 ) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
     reader.read_byte()?;
+
     while let Some(field_len) = read_length(&mut reader)? {
         visit(Item::Bytes(reader.read_bytes(field_len)?))?;
         let value_len = read_length(&mut reader)?.ok_or(Malformed)?;
@@ -24,6 +25,7 @@ pub(super) fn for_each<'a>(
         visit(Item::Bytes(reader.read_bytes(value_len)?))?;
         reader.read_bytes(unused.into())?;
     }
+
     if reader.is_at_end() { Ok(()) } else { Err(Malformed) }
 }
 

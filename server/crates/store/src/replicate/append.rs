@@ -87,11 +87,13 @@ impl Shard {
             id,
             reply: Some(reply).filter(|reply| reply.len() <= REPLY_LEN_MAX),
         });
+
         let mine = pending.of_slot(slot);
         let last = mine.last()?;
         if let (Some(write), Some(RemoteWrite { retention, .. })) = (&write, forwarded) {
             slots.recent.put(slot, retention, write);
         }
+
         let state = slots.state_mut(slot);
         let before = state.at;
         state.at.seq += mine.len() as u64;
@@ -99,6 +101,7 @@ impl Shard {
         if state.replicas.is_empty() {
             return Some(at);
         }
+
         let span = EffectSpan { slot, before: before.seq, at, write };
         if state.replicas.iter().all(|link| link.stage == FillStage::Complete) {
             state.replicas.retain_mut(|link| {
@@ -125,6 +128,7 @@ impl Shard {
         let Some(slots) = self.slots.as_deref_mut().filter(|_| forwarded.reply.len() <= REPLY_LEN_MAX) else { return };
         let write = WriteWithReply { id: forwarded.id, reply: Some(forwarded.reply) };
         slots.recent.put(slot, forwarded.retention, &write);
+
         let state = slots.state_mut(slot);
         let span = EffectSpan { slot, before: state.at.seq, at: state.at, write: None };
         state.replicas.retain_mut(|link| {
@@ -155,17 +159,20 @@ impl Shard {
                     self.plan_fill_actions(link, effects.filter_map(of))
                 }
             };
+
             let is_sent = link.append(now_ms, wakes, |buf| {
                 let mut needs = needs.iter();
                 for (head, words) in span.effects(pending) {
                     self.put_fill_action(buf, needs.next().unwrap_or(&FillAction::Effect), &head, words);
                 }
             }) && urgent.into_iter().all(|key| self.send_all_pieces(span.slot, link, key, now_ms, wakes));
+
             if !is_sent {
                 link.outgoing.push_event(StreamEvent::Lost { slot: span.slot, epoch: span.at.epoch });
             }
             is_sent
         });
+
         if let Some(slots) = self.slots.as_deref_mut() {
             slots.state_mut(span.slot).replicas = replicas;
         }
@@ -211,6 +218,7 @@ pub(crate) fn append_flush(
     if shard.slots.is_none() {
         return;
     }
+
     let word: &[u8] = if db.is_some() { b"FLUSHDB" } else { b"FLUSHALL" };
     for index in slots.indexes() {
         let slot = (index * SHARDS + shard_index) as u16;
@@ -248,6 +256,7 @@ impl ReplicaLink {
             is_empty = buf.len() == from;
         });
         let Ok(appended) = appended else { return false };
+
         if !is_empty {
             self.last = appended.position;
             if appended.owes_wake {

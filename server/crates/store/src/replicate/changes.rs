@@ -144,6 +144,7 @@ impl Shard {
     #[inline]
     pub(crate) fn add_to_change_list(&mut self, change: ChangeEntry, limits: &SharedChangeListState) {
         let Some(slots) = self.slots.as_deref_mut() else { return };
+
         let is_same = |last: &&mut ChangeEntry| {
             (last.hash, last.seq, last.slot, last.db) == (change.hash, change.seq, change.slot, change.db)
                 && (last.kind == Kind::Absent) == (change.kind == Kind::Absent)
@@ -153,6 +154,7 @@ impl Shard {
             last.merge_latest(&change);
             return;
         }
+
         if slots.changes.len() == slots.changes.capacity() {
             self.make_room_for_changes(limits);
         }
@@ -168,10 +170,12 @@ impl Shard {
         let Some(slots) = self.slots.as_deref_mut() else { return };
         let capacity = slots.changes.capacity();
         let has_room = |len: usize| len * 3 < capacity * 2;
+
         slots.drop_old_changes(limits);
         if has_room(slots.changes.len()) {
             return;
         }
+
         let more = (capacity / 2).min(CHANGE_LIST_CAPACITY_MAX.saturating_sub(capacity)).max(CHANGE_LIST_CAPACITY_MIN);
         let may_grow = capacity + more <= CHANGE_LIST_CAPACITY_MAX
             && limits.capacity.load(Relaxed) + more <= limits.capacity_max.load(Relaxed);
@@ -189,6 +193,7 @@ impl Shard {
                 }
             }
         }
+
         if may_grow || slots.changes.len() >= capacity {
             slots.changes.reserve_exact(capacity + more - slots.changes.len());
             limits.capacity.fetch_add(slots.changes.capacity() - capacity, Relaxed);
@@ -211,6 +216,7 @@ impl Shard {
     ) -> ChangeList {
         let whole = self.whole_database_mask();
         let slots = self.slots.get_or_insert_default();
+
         let confirmed = limits.confirmed[usize::from(slot)].load(Relaxed);
         let is_final = confirmed & SEALED_BIT != 0 && limits.waits_for_replicas.load(Relaxed);
         let confirmed = if is_final { confirmed & !SEALED_BIT } else { u64::MAX };
@@ -220,10 +226,12 @@ impl Shard {
             Kind::Edit | Kind::Replace => Some(ChangeEntry { kind: Kind::Touch, ..change }),
             Kind::Lapse | Kind::Touch | Kind::Flush => Some(change),
         };
+
         let of_slot = slots.changes.iter().filter(|change| change.slot == slot);
         let mut listed: Vec<ChangeEntry> = of_slot.filter_map(weigh).filter(|change| is_wanted(change.kind)).collect();
         dedup_changes(&mut listed);
         let lost = truncate_to_latest(&mut listed, len_max, whole)[slot_index_in_shard(slot)];
+
         let change = |&ChangeEntry { hash, seq, at_ms, db, kind, .. }: &ChangeEntry| Change {
             hash,
             seq,
@@ -231,6 +239,7 @@ impl Shard {
             db,
             kind,
         };
+
         let state = slots.state_mut(slot);
         let history = state.history();
         let at = state.at;
@@ -287,6 +296,7 @@ impl ShardSlotStates {
         if self.changes.first().is_none_or(|oldest| age_ms(now_ms, oldest.at_ms) <= kept_ms) {
             return;
         }
+
         let mut changes = std::mem::take(&mut self.changes);
         changes.retain(|change| {
             let is_apart = || matches!(self.states[slot_index_in_shard(change.slot)].role, Role::Parked | Role::Behind);
@@ -298,6 +308,7 @@ impl ShardSlotStates {
                     limits.has_dropped_here.store(true, Relaxed);
                 }
             }
+
             if !is_kept && change.kind != Kind::Absent {
                 let state = self.state_mut(change.slot);
                 state.changes_complete_after = state.changes_complete_after.max(change.seq);
@@ -331,18 +342,21 @@ fn distinct_keys_lower_bound(changes: &[ChangeEntry]) -> usize {
 /// Keeps one change of each kind for each key, with the latest time.
 fn dedup_changes(changes: &mut Vec<ChangeEntry>) {
     const VACANT: u32 = u32::MAX;
+
     // A hash table with linear probing, which holds the indexes of the kept changes. A `HashMap` would hash each key's
     // hash again.
     let mask = (4 * changes.len()).next_power_of_two() - 1;
     let mut places = vec![VACANT; mask + 1];
     let subject = |change: &ChangeEntry| (change.hash, change.slot, change.db, change.kind);
     let mut first_kept = changes.len();
+
     for at in (0..changes.len()).rev() {
         let change = changes[at];
         let mut probe = change.hash as usize & mask;
         while places[probe] != VACANT && subject(&changes[places[probe] as usize]) != subject(&change) {
             probe = (probe + 1) & mask;
         }
+
         if places[probe] == VACANT {
             first_kept -= 1;
             (places[probe], changes[first_kept]) = (first_kept as u32, change);
@@ -350,6 +364,7 @@ fn dedup_changes(changes: &mut Vec<ChangeEntry>) {
             changes[places[probe] as usize].merge_latest(&change);
         }
     }
+
     changes.drain(..first_kept);
 }
 
@@ -363,6 +378,7 @@ fn truncate_to_latest(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) ->
     let mut lost = [0; SLOTS_PER_SHARD];
     let mut flushes = [None; SLOTS_PER_SHARD];
     let dropped = ..changes.len().saturating_sub(len);
+
     for &change in &changes[dropped] {
         let index = slot_index_in_shard(change.slot);
         if change.kind != Kind::Absent {
@@ -374,6 +390,7 @@ fn truncate_to_latest(changes: &mut Vec<ChangeEntry>, len: usize, whole: u16) ->
             flush.merge_latest(&change);
         }
     }
+
     changes.splice(dropped, flushes.into_iter().flatten());
     lost
 }
@@ -443,6 +460,7 @@ impl SlotControl<'_> {
         let (mut changes, of_keys): (Vec<Change>, Vec<Change>) =
             theirs.iter().partition(|change| change.kind == Kind::Flush);
         let of_keys: HashMap<_, _> = of_keys.into_iter().map(|change| ((change.db, change.hash), change)).collect();
+
         let whole = self.shard.whole_database_mask();
         for db in (0..DATABASES as u8).filter(|db| !is_whole_database(whole, *db)) {
             let Some(content) = self.shard.db(db.into()) else { continue };
@@ -451,6 +469,7 @@ impl SlotControl<'_> {
                 Some(Change { hash: content.table.hash(entry.key()), ..*change })
             }));
         }
+
         self.merge_peer_changes(&ChangeList { changes, ..ChangeList::default() }, now_ms, now_boot_ms)
     }
 
@@ -488,6 +507,7 @@ impl SlotControl<'_> {
         if self.role() != Role::Owner {
             return 0;
         }
+
         let slot = self.slot;
         let mine = self.changes(usize::MAX, now_boot_ms + OVERWRITE_MARGIN_MS);
         let outdated = mine.keys_outdated_by(theirs);
@@ -495,21 +515,25 @@ impl SlotControl<'_> {
         let seq = mine.at.seq + 1;
         let mut effects = PendingEffects::default();
         let mut listed: Vec<ChangeEntry> = Vec::new();
+
         // Suppose the peer changed a key, and this node overwrote that key later. Do not add the peer's change to this
         // node's list. A replica that inherits the list would report it as a deletion that followed the overwrite.
         let counts = |change: &&Change| change.kind == Kind::Flush || outdated.contains(change.db, change.hash);
         let missing = theirs.changes_missing_from(&mine).filter(counts).map(|change| (change, seq));
+
         // If the peer has dropped the slot's data, also copy old changes from its list, because a third node may still
         // lack them. Old means from before this node and the peer diverged, and so long ago that this node's own list
         // may have dropped them.
         let forgotten_until = mine.fork_seq(theirs).min(theirs.is_without_data().then_some(mine.complete_from));
         let forgotten =
             theirs.changes.iter().map(|change| (change, change.seq)).filter(|(_, seq)| Some(*seq) <= forgotten_until);
+
         for (change, seq) in forgotten.chain(missing).filter(|(change, _)| change.kind.outdates_earlier_value()) {
             let kind = if change.kind == Kind::Flush { Kind::Flush } else { Kind::Absent };
             let at_ms = (now_boot_ms as u32).wrapping_sub(change.age_ms);
             listed.push(ChangeEntry { hash: change.hash, seq, at_ms, slot, db: change.db, kind });
         }
+
         for db in (0..DATABASES as u8).filter(|db| !is_whole_database(whole, *db) && outdated.affects_database(*db)) {
             let Some(content) = self.shard.db(db.into()) else { continue };
             let is_wrong = |entry: &EntryRef<'_>| {
@@ -521,6 +545,7 @@ impl SlotControl<'_> {
                 is_outdated && content.database.slot_of(entry.key()) == slot
             };
             let keys: Vec<Box<[u8]>> = content.entries().filter(is_wrong).map(|entry| entry.key().into()).collect();
+
             for key in &keys {
                 effects.push((slot, db.into(), now_ms), [&b"DEL"[..], key].into_iter());
                 let hash = content.table.hash(key);
@@ -529,9 +554,11 @@ impl SlotControl<'_> {
             }
             self.drop_keys(db.into(), &keys);
         }
+
         listed.into_iter().for_each(|change| self.shard.add_to_change_list(change, &self.store.changes));
         self.confirmed_seq().fetch_max(seq, Relaxed);
         self.shard.append_effects(slot, &effects, None, self.wakes);
+
         // Tell the shield that running loads may bring outdated values: the other node's clients may have invalidated
         // the keys that are being loaded.
         self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
@@ -585,6 +612,7 @@ mod tests {
             };
             let all = Vec::from_iter((0..len).map(random));
             let is_latest = |a: &&ChangeEntry| all.iter().all(|b| (a.hash, a.db) != (b.hash, b.db) || a.seq >= b.seq);
+
             let mut kept = all.clone();
             dedup_changes(&mut kept);
             assert!(distinct_keys_lower_bound(&all) <= kept.len());

@@ -40,6 +40,7 @@ impl Shard {
             if count == 0 {
                 continue;
             }
+
             dropped.len += count;
             if count == content.table.len() {
                 let taken = self.take_db(index);
@@ -49,11 +50,13 @@ impl Shard {
                 }
                 continue;
             }
+
             self.snapshot_large_values_before_write(index, None);
             let from = dropped.entries.len();
             let database = self.database(index);
             let seed = self.seed();
             self.db_mut(index).drop_slots(slots, &mut dropped.entries);
+
             let Some(unsaved) = &mut self.unsaved else { continue };
             for entry in dropped.entries.split_off(from) {
                 let key = Key::new(database, entry.as_ref().key(), seed);
@@ -73,11 +76,13 @@ impl Shard {
     pub(crate) fn digest_slot(&self, slot: u16) -> Option<u128> {
         let mut digest = 0;
         let mut has_large = false;
+
         for index in 0..self.db_count() {
             let Some(content) = self.db(index).filter(|content| content.slot_keys[slot_index_in_shard(slot)] > 0)
             else {
                 continue;
             };
+
             digest ^= digest_parts(&[&index.to_le_bytes(), &content.slot_key_count(slot).to_le_bytes()]);
             let add = |entry: EntryRef<'_>| {
                 has_large |= entry.value().as_large_collection().is_some()
@@ -89,12 +94,14 @@ impl Shard {
                 let value = digest_value(entry, 0).to_le_bytes();
                 digest ^= digest_parts(&[&index.to_le_bytes(), entry.key(), &value, &deadline_ms]);
             };
+
             match content.database.whole_slot() {
                 Some(_) => content.visit_hash_range(self.position(slot).seq, add),
                 None if content.table.len() > DIGEST_TABLE_LEN_MAX => return None,
                 None => content.entries().filter(|entry| content.database.slot_of(entry.key()) == slot).for_each(add),
             }
         }
+
         (!has_large).then_some(digest)
     }
 }
@@ -215,10 +222,12 @@ fn digest_stream(stream: &Stream) -> u128 {
         hasher.update(&part.len().to_le_bytes());
         hasher.update(part);
     };
+
     let log = &stream.log;
     add(log.last_id.text().as_bytes());
     add(log.max_removed_id.text().as_bytes());
     add(&log.added.to_le_bytes());
+
     for entry in log.iter() {
         add(entry.id.text().as_bytes());
         for (field, value) in entry.pairs() {
@@ -226,6 +235,7 @@ fn digest_stream(stream: &Stream) -> u128 {
             add(value.as_bytes(&mut itoa::Buffer::new()));
         }
     }
+
     for (name, group) in stream.groups() {
         add(name);
         add(group.last_id.text().as_bytes());
@@ -239,6 +249,7 @@ fn digest_stream(stream: &Stream) -> u128 {
             }
         }
     }
+
     hasher.digest128()
 }
 

@@ -64,6 +64,7 @@ impl Store {
         let shard = &mut *guard;
         let result = change(&mut SlotControl { slot, shard, store: self, dropped: &mut dropped, wakes: &mut wakes });
         drop(guard);
+
         if let Some(dispose) = self.disposer.get() {
             dispose(dropped.into());
         }
@@ -159,6 +160,7 @@ impl SlotControl<'_> {
         let role = self.role();
         let before = self.position();
         let was_owner = matches!(role, Role::Owner | Role::Parked);
+
         if !is_warm {
             // Drop the keys, but keep the change list: another node may not have these changes yet.
             self.drop_content();
@@ -168,15 +170,18 @@ impl SlotControl<'_> {
         } else {
             self.confirm_all_effects()
         }
+
         let state = self.state();
         state.begin_epoch(epoch);
         state.epoch_min = epoch;
         if role == Role::Filling || !is_warm {
             self.note_unlisted_key_drop();
         }
+
         let mut unwanted = std::mem::take(&mut self.state().replicas);
         unwanted.retain(|link| replicas.iter().all(|outgoing| outgoing.to != link.replica_identity()));
         self.notify_removed_replicas(unwanted, before.epoch, now_ms);
+
         self.set_role(Role::Owner);
         self.shard.forget_deadline_bounds();
         if !was_owner {
@@ -184,6 +189,7 @@ impl SlotControl<'_> {
             // records of those loads.
             self.shard.loads.get_or_insert_default().note_untracked_activity(WrappingTime::from_unix_ms(now_ms));
         }
+
         for outgoing in replicas {
             let mut link = new_link(outgoing, FillStage::Complete);
             if link.append(now_ms, self.wakes, |buf| put_epoch_start(buf, slot, epoch, before)) {
@@ -204,11 +210,13 @@ impl SlotControl<'_> {
         let mut unlisted = std::mem::take(&mut state.replicas);
         unlisted.retain(|link| !link.is_listed);
         self.notify_removed_replicas(unlisted, own_epoch, now_ms);
+
         let state = self.state();
         // A new replica that is not yet in the slot table keeps replicating until its owner sends a message to stop.
         let is_coming = !state.is_listed && state.at.epoch >= epoch;
         state.epoch_min = epoch;
         state.is_listed |= is_replica;
+
         match state.role {
             Role::Parked if is_replica => {
                 state.note_handoff();
@@ -218,6 +226,7 @@ impl SlotControl<'_> {
             Role::Replica | Role::Filling if !is_replica && !is_coming => _ = self.stop_replicating(false),
             _ => {}
         }
+
         if self.role() != Role::Behind {
             self.set_sealed(false);
         }
@@ -229,6 +238,7 @@ impl SlotControl<'_> {
     /// in one pass.
     pub fn discard_data(&mut self) {
         const IMMEDIATE_SWEEP_KEYS_MAX: usize = 1024;
+
         if !matches!(self.role(), Role::Owner | Role::Parked | Role::Nothing) {
             let slot = self.slot;
             let slots = self.slots();
@@ -237,6 +247,7 @@ impl SlotControl<'_> {
             if self.shard.len() <= IMMEDIATE_SWEEP_KEYS_MAX {
                 self.sweep_discarded_slots();
             }
+
             self.forget_changes();
             self.set_sealed(false);
             self.set_role(Role::Nothing);
@@ -277,6 +288,7 @@ impl SlotControl<'_> {
         let mut keys: Vec<(u8, u32)> = differences.map(|(db, hash)| (db, (hash >> 32) as u32)).collect();
         keys.sort_unstable();
         keys.dedup();
+
         // Start a new frame. The rejoining node may still refuse earlier records of the slot, and a refusal names only
         // the frame. If the resync began in that same frame, the refusal would cancel it.
         outgoing.close_frame();
@@ -289,12 +301,14 @@ impl SlotControl<'_> {
         if !matches!(state.role, Role::Owner | Role::Parked) {
             return false;
         }
+
         state.replicas.retain(|link| link.replica_identity() != outgoing.to);
         let mut link = new_link(outgoing, FillStage::Filling(FillCursor::default()));
         link.extras = rejoin.as_ref().map(|rejoin| {
             let lacking = rejoin.keys.iter().map(|&(db, position)| FillCursor { db: db.into(), position }).collect();
             Box::new(LinkExtras { lacking: Some(lacking), ..LinkExtras::default() })
         });
+
         let fill =
             SlotCopyStart { slot, at: state.at, history: state.history(), dropped_at: state.dropped_at(), rejoin };
         let is_sent = link.append(now_ms, self.wakes, |buf| put_slot_copy_start(buf, &fill));
@@ -381,8 +395,10 @@ impl SlotControl<'_> {
         if !matches!(self.role(), Role::Owner | Role::Parked) {
             return;
         }
+
         self.advance_seq_to_cover_changes(now_ms);
         self.set_role(Role::Parked);
+
         let slot = self.slot;
         let epoch = self.state().at.epoch;
         let listed = self.shard.changes_for_replica(slot, &self.store.changes);
@@ -390,6 +406,7 @@ impl SlotControl<'_> {
             put_changes(buf, slot, epoch, &listed.changes);
             put_caught_up(buf, slot);
         };
+
         let mut replicas = std::mem::take(&mut self.state().replicas);
         for link in replicas.iter_mut().filter(|link| link.stage == FillStage::Complete) {
             if link.append(now_ms, self.wakes, put) {
@@ -435,8 +452,10 @@ impl SlotControl<'_> {
         if state.role != Role::Owner || state.complete_replicas().next().is_none() {
             return;
         }
+
         let at = state.at;
         let Some(digest) = self.shard.digest_slot(slot) else { return };
+
         let mut replicas = std::mem::take(&mut self.state().replicas);
         for link in replicas.iter_mut().filter(|link| link.stage == FillStage::Complete) {
             // If the stream has overflowed, the replica is lost anyway.
@@ -462,12 +481,14 @@ impl SlotControl<'_> {
         {
             return 0;
         }
+
         let state = self.state();
         let seq = written.map(|at| at.seq.min(state.at.seq));
         let slot_seq = state.at.seq;
         if state.is_provisional {
             return 0;
         }
+
         let listed = state.replicas.iter_mut().filter(|link| link.stage == FillStage::Complete && link.is_listed);
         listed.filter_map(|link| link.has_confirmed(seq, slot_seq).then_some(())).count()
     }

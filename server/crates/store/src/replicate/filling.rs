@@ -118,6 +118,7 @@ impl Shard {
                 Err(_) => Vec::new(),
             }
         };
+
         let has_passed = |key: &DbAndKey| link.has_key(key, hash_key(&key.1, self.seed()));
         let each: Vec<Vec<DbAndKey>> = effects.map(touched).collect();
         if each.iter().all(|keys| keys.len() <= 1 || keys.iter().all(has_passed)) {
@@ -127,18 +128,21 @@ impl Shard {
             let is_on_its_way = |key: &DbAndKey| link.deferred().is_some_and(|deferred| deferred.is_in_transfer(key));
             return (needs, each.into_iter().flatten().filter(is_on_its_way).collect());
         }
+
         let mut keys: Vec<DbAndKey> = each.iter().flatten().filter(|key| has_passed(key)).cloned().collect();
         keys.sort_unstable();
         keys.dedup();
         let is_large =
             |(db, key): &&DbAndKey| self.db(*db).and_then(|it| it.get(key)?.value().as_large_collection()).is_some();
         keys.iter().filter(is_large).for_each(|key| link.deferred_mut().add(key.clone()));
+
         // Always send an effect without keys: it is a flush, which also concerns the keys that were already copied.
         let mut needs: Vec<FillAction> =
             each.iter().map(|keys| if keys.is_empty() { FillAction::Effect } else { FillAction::Nothing }).collect();
         if let Some(last) = each.iter().rposition(|keys| !keys.is_empty()) {
             needs[last] = FillAction::Keys(keys);
         }
+
         // If only large collections remain to be copied, the caller must send the touched ones in full now. Otherwise
         // repeated LMOVEs between two large lists could keep the copy from ever ending: while one list is in transfer,
         // each LMOVE queues the other, already sent list again.
@@ -163,11 +167,13 @@ impl Shard {
             return FillStep::Gone;
         };
         let FillStage::Filling(mut cursor) = state.replicas[index].stage else { return FillStep::Gone };
+
         let mut link = state.replicas.swap_remove(index);
         let lacking = link.extras.as_mut().and_then(|extras| extras.lacking.take());
         let start = link.stage;
         let stream = link.outgoing.clone();
         let shard = usize::from(slot) % SHARDS;
+
         let is_abreast = |other: &ReplicaLink| {
             Arc::ptr_eq(&other.outgoing, &stream)
                 && other.stage == start
@@ -178,6 +184,7 @@ impl Shard {
             |other| self.slots.iter().flat_map(move |slots| &slots.states[super::slot_index_in_shard(other)].replicas);
         let sharing =
             ShardSlots::filtered(shard, |other| other == slot || lacking.is_none() && links_of(other).any(is_abreast));
+
         let mut bytes = 0;
         let mut is_kept = true;
         let mut buckets = 0;
@@ -199,16 +206,19 @@ impl Shard {
                 bytes += buf.len() - from;
             });
         }
+
         large.extract_if(.., |(of, _)| *of == slot).for_each(|(_, key)| link.deferred_mut().add(key));
         if cursor == END_CURSOR && link.deferred().is_some() {
             let sent = self.send_piece(slot, &mut link, now_ms, wakes);
             (is_kept, bytes) = (sent.is_some(), bytes + sent.unwrap_or(0));
         }
+
         let is_done = cursor == END_CURSOR && link.deferred().is_none();
         if let Some(extras) = link.extras.as_mut().filter(|_| !is_done) {
             extras.lacking = lacking;
         }
         link.stage = if is_done { FillStage::Complete } else { FillStage::Filling(cursor) };
+
         let listed = is_done.then(|| changes(self));
         let Some(slots) = self.slots.as_deref_mut() else { return FillStep::Gone };
         if let Some(listed) = listed.filter(|_| is_kept) {
@@ -219,10 +229,12 @@ impl Shard {
             });
             link.outgoing.queue_event_on_ack(link.last, StreamEvent::Synced { slot, epoch: at.epoch });
         }
+
         if !is_kept {
             link.outgoing.push_event(StreamEvent::Lost { slot, epoch: at.epoch });
             return FillStep::Gone;
         }
+
         for index in sharing.indexes() {
             for other in slots.states[index].replicas.iter_mut().filter(|other| is_abreast(other)) {
                 (other.stage, other.last) = (FillStage::Filling(cursor), link.last);
@@ -230,6 +242,7 @@ impl Shard {
                 own.for_each(|(_, key)| other.deferred_mut().add(key));
             }
         }
+
         slots.state_mut(slot).replicas.push(link);
         if is_done { FillStep::Done(bytes) } else { FillStep::More(bytes) }
     }
@@ -263,6 +276,7 @@ impl Shard {
         if content.len_in_slots(slots) == 0 {
             return next_db;
         }
+
         let next = content.table.scan(cursor.position, |entry| {
             let slot = content.database.slot_of(entry.key());
             if slots.has(slot) {
@@ -330,12 +344,14 @@ fn touched_keys(db: usize, words: &[&[u8]]) -> Vec<DbAndKey> {
     let Some(spec) = command::lookup(arg(0)).map(command::spec) else { return Vec::new() };
     let found = keys_of(spec, words.len(), arg).unwrap_or_default();
     let mut touched: Vec<DbAndKey> = found.iter().map(|key| (db, arg(key.index).to_vec())).collect();
+
     // MOVE and COPY write their last key to another database.
     spec.databases.for_each_index(words.len(), arg, |index| {
         if let (Some(other), Some(key)) = (number::parse_u64(arg(index)), found.last()) {
             touched.push((other as usize, arg(key.index).to_vec()));
         }
     });
+
     touched.sort_unstable();
     touched.dedup();
     touched

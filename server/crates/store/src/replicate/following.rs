@@ -25,6 +25,7 @@ impl Shard {
             let has_replica = !matches!(state.role, Role::Nothing | Role::Behind);
             return Err(if has_replica { Refusal::Epoch } else { Refusal::NoReplica });
         }
+
         match state.role {
             Role::Replica if at.seq == state.at.seq + 1 => {}
             // During the initial copy, accept skipped or repeated sequence numbers: the owner omits effects on keys
@@ -34,6 +35,7 @@ impl Shard {
             Role::Owner | Role::Parked => return Err(Refusal::Epoch),
             Role::Nothing | Role::Behind => return Err(Refusal::NoReplica),
         }
+
         state.at.seq = at.seq;
         if let Some(write) = write {
             slots.recent.put(slot, retention, write);
@@ -70,16 +72,19 @@ impl SlotControl<'_> {
         if !may_begin {
             return Err(Refusal::Epoch);
         }
+
         state.replicas.clear();
         state.set_history(fill.at, &fill.history);
         state.set_dropped_at(fill.dropped_at);
         (state.epoch_min, state.is_listed) = (state.epoch_min.min(fill.at.epoch), false);
         self.set_role(Role::Filling);
         self.forget_changes();
+
         let Some(rejoin) = &fill.rejoin else {
             self.drop_content();
             return Ok(());
         };
+
         self.slots().recent.forget_slot(slot);
         for of_db in rejoin.keys.chunk_by(|one, other| one.0 == other.0) {
             let mut keys = Vec::new();
@@ -118,6 +123,7 @@ impl SlotControl<'_> {
         if state.at != before {
             return Err(Refusal::Gap);
         }
+
         state.begin_epoch(epoch);
         Ok(())
     }
@@ -129,6 +135,7 @@ impl SlotControl<'_> {
         if db.is_none() {
             self.store.compaction.note_flush();
         }
+
         let slot = self.slot;
         let at_ms = self.store.changes.now_ms();
         let db = db.map_or(ALL_DATABASES, |db| db as u8);

@@ -122,14 +122,17 @@ impl ReplicaLink {
         if acked >= self.last {
             return true;
         }
+
         self.outgoing.request_immediate_send();
         let Some(seq) = seq else { return false };
+
         let waited = &mut self.extras.get_or_insert_default().waited;
         if let Some((next_seq, position)) = waited.next
             && acked >= position
         {
             *waited = AckProgress { confirmed_seq: next_seq, next: None };
         }
+
         if waited.confirmed_seq >= seq {
             return true;
         }

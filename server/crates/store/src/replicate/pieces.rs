@@ -112,6 +112,7 @@ impl Shard {
         let DeferredKeys { waiting, begun } = link.deferred_mut();
         let is_deferred = waiting.remove(&key) || begun.take_if(|begun| begun.key == key).is_some();
         let mut transfer = is_deferred.then(|| CollectionTransfer::new(key, now_ms));
+
         let mut sent = 0;
         while transfer.is_some() {
             let Some(bytes) = self.advance_transfer(slot, link, &mut transfer, now_ms, wakes) else { return false };
@@ -151,6 +152,7 @@ impl Shard {
             put_effect_words(buf, &head, &[b"DEL", key]);
             return None;
         };
+
         if let (Some(from), Value::Object(object)) = (transfer.next, entry.value()) {
             let count = put_elements(buf, &head, key, object, from);
             if count == 0 {
@@ -158,6 +160,7 @@ impl Shard {
             }
             return (count > 0).then_some(from + count);
         }
+
         let Some(first) = entry.value().as_large_collection().and_then(minimal_initial_value) else {
             put_table_entry(buf, (slot, at.epoch, *db), entry);
             return None;
@@ -175,6 +178,7 @@ fn minimal_initial_value(object: &Object) -> Option<Object> {
         add(&mut collection, &EncodingLimits::default());
         collection.into_object()
     }
+
     let digits = &mut itoa::Buffer::new();
     match object {
         Object::List(list) => {
@@ -200,6 +204,7 @@ fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &O
     let words = &mut Vec::new();
     let digits = &mut itoa::Buffer::new();
     let mut deadlines = Vec::new();
+
     let (name, words_each, count) = match object {
         Object::List(list) => ("RPUSH", 1, encode_collection_piece(words, list.iter_from(from), put_word)),
         Object::Set(set) => {
@@ -234,6 +239,7 @@ fn put_elements(buf: &mut Vec<u8>, head: &EffectHead<'_>, key: &[u8], object: &O
             });
         }
     };
+
     if count > 0 {
         let mut command = Vec::with_capacity(words.len() + key.len() + 32);
         put_words_count(&mut command, 2 + count * words_each);
@@ -271,6 +277,7 @@ fn put_final_effects(buf: &mut Vec<u8>, head: &EffectHead<'_>, entry: EntryRef<'
         let removed = removed.as_bytes();
         put_effect_words(buf, head, &[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", removed]);
     }
+
     match entry.deadline_ms() {
         Some(deadline_ms) => put_effect_words(buf, head, &[b"PEXPIREAT", key, deadline_ms.to_string().as_bytes()]),
         None => put_effect_words(buf, head, &[b"PERSIST", key]),

@@ -68,6 +68,7 @@ impl RecentWrites {
         let Retention { now_boot_ms, kept_ms } = retention;
         let reply = write.reply.filter(|reply| reply.len() <= REPLY_LEN_MAX);
         let reply_len = reply.map_or(0, <[u8]>::len);
+
         while let Some(oldest) = self.writes.front()
             && (oldest.time_ms + kept_ms < now_boot_ms
                 || self.writes.len() >= WRITES_PER_SHARD_MAX
@@ -75,11 +76,13 @@ impl RecentWrites {
         {
             self.drop_oldest();
         }
+
         if self.writes.len() == self.writes.capacity() {
             // Grow by an eighth. All shards grow at about the same time, so doubling would take much memory at once,
             // and cause a burst of key evictions.
             self.writes.reserve_exact(self.writes.len() / 8 + 4);
         }
+
         self.replies.extend(reply.unwrap_or_default());
         self.writes.push_back(RecentWrite {
             id: write.id,
@@ -88,6 +91,7 @@ impl RecentWrites {
             reply_len: reply_len as u32,
             time_ms: now_boot_ms,
         });
+
         match self.puts_until_sweep.checked_sub(1) {
             Some(left) => self.puts_until_sweep = left,
             None => self.drop_unawaited_writes(),
@@ -104,6 +108,7 @@ impl RecentWrites {
                 latest.insert(at, write.id);
             }
         }
+
         let replies = self.replies.make_contiguous();
         let mut from = 0;
         let mut kept_len = 0;
@@ -117,6 +122,7 @@ impl RecentWrites {
             }
             !is_settled
         });
+
         self.replies.truncate(kept_len);
         self.puts_until_sweep = self.writes.len() / 2 + 2;
     }
@@ -238,6 +244,7 @@ mod tests {
             |origin, count| WriteId { origin, number: WriteId::number_with_retry_window(count..count + 1, count) };
         let blocked = id(1);
         let of_idle_origin = numbered(2, 1);
+
         recent.put(1, retention_at(10), &WriteWithReply { id: blocked, reply: Some(b"blocked") });
         for count in 2..=10_000 {
             recent.put(
@@ -249,6 +256,7 @@ mod tests {
                 recent.put(1, retention_at(10), &WriteWithReply { id: of_idle_origin, reply: Some(b"idle") });
             }
         }
+
         assert!(recent.writes.capacity() < 20);
         assert_eq!(recent.find(1, blocked, 5), RetryStatus::Done(b"blocked".to_vec()));
         assert_eq!(recent.find(1, of_idle_origin, 5), RetryStatus::Done(b"idle".to_vec()));

@@ -77,6 +77,7 @@ impl EffectTap {
     pub fn new(store: &Store) -> Self {
         store.set_records_effects(true);
         let outgoing = Outgoing::new(Identity { generation: 1, id: NodeId(1) }, 0, Arc::default());
+
         for shard in 0..SHARDS {
             let slots: &mut ShardSlotStates = &mut ShardSlotStates::default();
             for slot in (shard as u16..rondache_protocol::slot::SLOTS).step_by(SHARDS) {
@@ -100,6 +101,7 @@ impl EffectTap {
     pub fn drain(&self) -> Vec<RecordedEffect> {
         let mut frames = Vec::new();
         self.0.take_frames(&mut frames, usize::MAX);
+
         let effects = frames.iter().flat_map(|frame| {
             let (position, records) = split_frame(&frame.bytes).expect("a frame");
             self.0.acknowledge(position);

@@ -70,6 +70,7 @@ impl Store {
         if self.sampler.state.lock().miniatures.stored_keys().all(|key| key.ttl_ms == 0) {
             return Vec::new();
         }
+
         let mut freshness_reader = FreshnessReader::new();
         let age_ms = |at_ms: u32| u32::try_from((now_ms as u32).wrapping_sub(at_ms).cast_signed()).unwrap_or(0);
         let mut families = BTreeMap::<u8, (Vec<KeyAndAge>, bool)>::new();
@@ -93,6 +94,7 @@ impl Store {
             if is_exempt || is_stamp(entry) || expiry_ms > now_ms + HORIZON_MS {
                 return;
             }
+
             let can_load_early = entry.marks().is_empty() && entry.value().as_string().is_some();
             let rule = rules.protecting_rule(db, entry.key()).filter(|_| can_load_early);
             let due_ms = deadline_ms.saturating_sub(rule.map_or(0, |rule| rule.early_ms(hash))).min(expiry_ms);
@@ -106,6 +108,7 @@ impl Store {
             };
             keys.push((expiring, written_ms));
         });
+
         let weight = self.sampler.keys_per_sampled_key().round() as u32;
         let report = |(family, (keys, has_exempt_keys)): (u8, (Vec<KeyAndAge>, bool))| {
             // Look at the family as of its last read, so that a pause of its clients changes nothing.

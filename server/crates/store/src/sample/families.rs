@@ -69,6 +69,7 @@ pub(super) fn family_prefix(key: &[u8]) -> &str {
         let is_odd = word.chars().any(|it| it.is_control() || it == '*');
         let word = word.as_bytes();
         let first_digit = word.iter().position(u8::is_ascii_digit);
+
         // Decide whether the segment is an id. `v2:`, `web01:`, `sha256:` and Django's version `:1:` are not.
         let is_hex = word.iter().all(|byte| byte.is_ascii_hexdigit() || is_separator(*byte));
         let is_id = match first_digit {
@@ -76,6 +77,7 @@ pub(super) fn family_prefix(key: &[u8]) -> &str {
             Some(_) => word.iter().filter(|byte| byte.is_ascii_digit()).count() > 3 || is_hex && word.len() > 3,
             None => false,
         };
+
         if is_odd || is_id || word.len() > WORD_LEN_MAX || !word.last().copied().is_some_and(is_separator) {
             return &head[..len + if is_odd { 0 } else { stem_len(word) }];
         }
@@ -125,6 +127,7 @@ impl Families {
         if let Some(index) = self.find(prefix) {
             return index;
         }
+
         let new = Some(FamilyEntry { prefix: prefix.into(), ..FamilyEntry::default() });
         if let Some(free) = self.0.iter().position(Option::is_none) {
             self.0[free] = new;
@@ -135,6 +138,7 @@ impl Families {
             self.0.push(new);
             return self.0.len() as u8 - 1;
         }
+
         let mut ancestors = std::iter::successors(Some(parent_prefix(prefix)), |prefix| Some(parent_prefix(prefix)));
         let below = |ancestor: &str| -> Vec<u8> {
             self.indexed_entries()
@@ -143,12 +147,14 @@ impl Families {
                 .collect()
         };
         let ancestor = ancestors.find(|ancestor| below(ancestor).len() >= SIBLINGS_TO_MERGE_MIN).unwrap_or_default();
+
         if ancestor.is_empty() {
             let reads =
                 |known: &FamilyEntry| known.counts.iter().map(|counts| counts.hits + counts.misses).sum::<u64>();
             let least = may_displace
                 .then(|| self.indexed_entries().skip(1).min_by_key(|(index, known)| (reads(known), !*index)));
             let Some((index, _)) = least.flatten() else { return CATCH_ALL_FAMILY };
+
             let displaced = std::mem::replace(&mut self.0[usize::from(index)], new);
             self.0[usize::from(CATCH_ALL_FAMILY)]
                 .iter_mut()
@@ -157,6 +163,7 @@ impl Families {
             on_merge(&[index], CATCH_ALL_FAMILY);
             return index;
         }
+
         let merged = below(ancestor);
         let mut parent = FamilyEntry { prefix: ancestor.into(), is_merged: true, ..FamilyEntry::default() };
         for sibling in merged.iter().filter_map(|index| self.0[usize::from(*index)].take()) {
@@ -211,6 +218,7 @@ impl Families {
             family.keys_without_ttl += u64::from(key.ttl_ms == 0);
             family.keys_never_read += u64::from(key.read_ms.is_none());
         }
+
         let complete = |(index, known): (u8, &FamilyEntry)| {
             let mut family = std::mem::take(&mut families[usize::from(index)]);
             for count in
@@ -221,6 +229,7 @@ impl Families {
             known.counts.iter().for_each(|counts| family.add(counts));
             (family != Family::default()).then(|| Family { prefix: known.prefix.to_string(), ..family })
         };
+
         self.indexed_entries().filter_map(complete).collect()
     }
 }
@@ -264,10 +273,12 @@ mod tests {
             families.count_reads(family, true, 1);
         };
         let mut name = || String::from_iter((0..8).map(|_| rng.lowercase()));
+
         (0..5).for_each(|_| read("app:page:1".to_owned()));
         (0..500).for_each(|_| read(format!("app:user:{}:name", name())));
         (0..500).for_each(|_| read(format!("{}:name", name())));
         (0..9).for_each(|_| read("late:1".to_owned()));
+
         let report = families.report(std::iter::empty(), 1.0);
         let hits = |prefix: &str| report.iter().find(|family| family.prefix == prefix).map(|family| family.hits);
         assert_eq!((hits("app:page:"), hits("app:user:"), report.len()), (Some(5), Some(500), FAMILIES_MAX));

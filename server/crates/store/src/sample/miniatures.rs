@@ -265,6 +265,7 @@ impl Miniatures {
             });
             self.free_record(oldest?);
         }
+
         let at = self.free.pop()?;
         let record = &mut self.records[usize::from(at)];
         (record.id, record.family, record.loading, record.is_recent) = (id, family, ALL_MINIATURES, true);
@@ -333,10 +334,12 @@ impl Miniatures {
             Some(found) => self.mark_stored(at, found, now_ms),
             None => self.mark_not_stored(at),
         }
+
         self.remove_if_expired(at, now_ms);
         if touch {
             self.touch(at, ALL_MINIATURES);
         }
+
         let record = &mut self.records[at];
         let missed = !record.present;
         (record.is_recent, record.loading) = (true, missed);
@@ -372,25 +375,30 @@ impl Miniatures {
         now_ms: u64,
     ) {
         self.remove_if_expired(at, now_ms);
+
         let ttl_ms =
             deadline_ms.map_or(0, |deadline_ms| deadline_ms.saturating_sub(now_ms).clamp(1, TTL_MS_MAX) as u32);
         let ends_ms = (now_ms as u32).wrapping_add(ttl_ms);
         let deadline_ms = deadline_ms.unwrap_or(0) as u32;
+
         let record = &mut self.records[at];
         let was_stored = std::mem::replace(&mut record.is_stored, true);
         let old_bytes = std::mem::replace(&mut record.bytes, bytes);
         let reached = record.loading;
         self.stored_len += usize::from(!was_stored);
         self.stored_bytes = self.stored_bytes + u64::from(bytes) - if was_stored { old_bytes.into() } else { 0 };
+
         if !was_stored || record.deadline_ms != deadline_ms {
             (record.ttl_ms, record.deadline_ms) = (ttl_ms, deadline_ms);
             miniature_indexes(reached & record.present).for_each(|size| record.times[size] = ends_ms);
         }
+
         (record.is_recent, record.scans_since_seen) = (true, 0);
         let present = record.present;
         let unqueued = record.promoted & !record.in_main;
         self.touch(at, if touch { reached } else { 0 });
         miniature_indexes(unqueued & LIMITED_MINIATURES).for_each(|size| self.promote(at, size));
+
         for size in miniature_indexes(if bytes == old_bytes { 0 } else { present }) {
             self.sizes[size].used_bytes = self.sizes[size].used_bytes + u64::from(bytes) - u64::from(old_bytes);
             self.make_room(size, 0);
@@ -477,17 +485,20 @@ impl Miniatures {
         let record = &mut self.records[at];
         let miniature = &mut self.sizes[size];
         let bit = 1 << size;
+
         let age = miniature.ghost_end.wrapping_sub(std::mem::replace(&mut record.times[size], deadline_ms));
         let is_remembered = record.ghosts & bit != 0 && f64::from(age) < miniature.len as f64 * GHOST_RATIO;
         (record.present, record.ghosts) = (record.present | bit, record.ghosts & !bit);
         record.frequencies[size] = if is_remembered { FREQUENCY_GHOST_HIT } else { 0 };
         (miniature.len, miniature.used_bytes) = (miniature.len + 1, miniature.used_bytes + u64::from(record.bytes));
+
         if size == UNLIMITED_SIZE_INDEX {
             return;
         }
         if is_remembered || !self.policy.has_small_queue {
             return self.promote(at, size);
         }
+
         if record.in_small & bit == 0 {
             record.in_small |= bit;
             miniature.small.push_back(at as u16);
@@ -543,6 +554,7 @@ impl Miniatures {
                     self.sizes[size].main.push_back(at as u16);
                     continue;
                 }
+
                 self.records[at].in_main &= !bit;
                 self.remove(at, if is_candidate { bit } else { 0 }, MissCause::Evicted);
             } else if miniature.small.is_empty() {
@@ -552,6 +564,7 @@ impl Miniatures {
                     self.promote(at, size);
                     continue;
                 }
+
                 self.remove(at, bit, MissCause::Evicted);
                 let record = &mut self.records[at];
                 let miniature = &mut self.sizes[size];

@@ -153,6 +153,7 @@ impl Sampler {
         let state = &mut *self.state.lock();
         let events = std::mem::take(&mut state.events);
         let reads = std::mem::take(&mut state.reads);
+
         let keys_max = match conditions.limit_bytes {
             0 => KEYS_MAX,
             bytes => ((bytes / MAXMEMORY_TO_SAMPLE_BYTES_RATIO).saturating_sub(FIXED_OVERHEAD_BYTES)
@@ -160,6 +161,7 @@ impl Sampler {
                 .clamp(KEYS_MIN, KEYS_MAX),
         };
         state.miniatures.set_records_max(keys_max as usize);
+
         let threshold = self.threshold.load(Relaxed);
         if events > EVENTS_PER_TICK_MAX {
             self.resize_key_sample(state, threshold / 2, conditions.now_ms);
@@ -170,9 +172,11 @@ impl Sampler {
         {
             self.resize_key_sample(state, HASH_THRESHOLD_MAX.min(2 * threshold), conditions.now_ms);
         }
+
         if reads < TARGET_SAMPLED_READS_PER_TICK / 4 {
             self.read_mask.store(self.read_mask.load(Relaxed) >> if reads == 0 { 3 } else { 1 }, Relaxed);
         }
+
         if events > 0 {
             state.miniatures.remove_all_expired(conditions.now_ms);
         }
@@ -348,6 +352,7 @@ impl Keyspace<'_> {
         let Some(mut state) = sampler.state.try_lock().filter(|_| command_context.client_id != 0) else { return };
         let state = &mut *state;
         let id = KeyId::new(key.hash, command_context.db);
+
         if is_drawn {
             let weight = sampler.read_mask.load(Relaxed) + 1;
             let family = state.family_of(key.bytes, true);
@@ -358,9 +363,11 @@ impl Keyspace<'_> {
                 sampler.read_mask.store(2 * weight.min(1 << 30) - 1, Relaxed);
             }
         }
+
         if !sampler.is_sampled(key.hash) || command_context.role != ExpiryRole::Owner {
             return;
         }
+
         state.events = state.events.saturating_add(1);
         let Some(at) = sampler.find_or_add_record(state, id, key.bytes, command_context.now_ms) else { return };
         let missed = state.miniatures.simulate_read(
@@ -369,6 +376,7 @@ impl Keyspace<'_> {
             touch,
             command_context.now_ms,
         );
+
         if missed != 0 {
             let weight = sampler.keys_per_sampled_key();
             miniatures::miniature_indexes(missed).for_each(|size| state.misses[0][size] += weight);
@@ -414,6 +422,7 @@ impl Keyspace<'_> {
         let state = &mut *state;
         let id = KeyId::new(key.hash, self.command_context.db);
         state.events = state.events.saturating_add(1);
+
         if let Some(found) = found {
             if let Some(at) = sampler.find_or_add_record(state, id, key.bytes, now_ms) {
                 state.miniatures.simulate_write(at, found, true, now_ms);
@@ -491,6 +500,7 @@ impl Store {
         if db != from {
             position = 0;
         }
+
         let content = shard.db(db)?;
         for _ in 0..BUCKETS_PER_LOCK {
             let next = content.table.scan(position, |entry| {

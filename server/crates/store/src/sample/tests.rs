@@ -37,11 +37,13 @@ impl Cache {
             let policy = Policy::default();
             let now_ms = self.now_ms;
             self.store.sampler.tick(&SamplerInputs { limit_bytes, rooms, policy, now_ms });
+
             let mut ks = Keyspace::new(&self.store, &NoObserver, CommandContext::background_at(now_ms));
             let mut sweeper = crate::expire::Sweeper::default();
             while !sweeper.step(&mut ks).ends_round {}
             self.len -= ks.counts().expired as usize;
         }
+
         let command_context =
             CommandContext { touch: true, client_id: 1, ..CommandContext::background_at(self.now_ms) };
         let options = Options { random: self.rng.u64(..), ..Options::default() };
@@ -49,6 +51,7 @@ impl Cache {
         while self.len > self.len_max && ks.evict_s3fifo(Candidates::ALL, &mut self.rng) {
             self.len -= 1;
         }
+
         let key = self.store.key(0, name.as_bytes());
         ks.hold_shard(key.shard());
         work(&mut ks, &key)
@@ -94,6 +97,7 @@ fn miniatures_predict_the_misses_at_other_sizes() {
                 .for_each(|_| cache.get_or_load(&format!("key:{}", (30_000.0 * rng.f64().powi(4)) as u64), ttl_ms));
             cache
         };
+
         let now = replay(1.0);
         let simulated = now.store.sampler.simulated_misses().misses;
         for size in [1, 5, UNLIMITED_SIZE_INDEX] {
@@ -117,11 +121,14 @@ fn misses_have_their_causes() {
     names("gone:", 200).for_each(|name| cache.set(&name, None));
     names("cart:", 200).for_each(|name| cache.delete(&name));
     names("scan:", 2500).for_each(|name| cache.set(&name, None));
+
     // These keys were evicted, so only a larger cache would still hold them.
     names("scan:", 2500).skip(1200).take(400).for_each(|name| cache.delete(&name));
+
     let reads = ["page:", "cart:", "new:"].into_iter().flat_map(|prefix| names(prefix, 200));
     reads.for_each(|name| assert!(!cache.get(&name)));
     names("scan:", 1600).skip(800).for_each(|name| _ = cache.get(&name));
+
     let causes = |prefix| cache.family(prefix).causes.map(|misses| misses > 0);
     assert_eq!(causes("page:"), [false, true, false, false]);
     assert_eq!(causes("cart:"), [false, false, true, false]);

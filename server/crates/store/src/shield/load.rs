@@ -208,23 +208,28 @@ impl LoadRecord {
         if reader.has_token && self.is_absent_at_origin(now) {
             return ReadVerdict::Absent(self.holder.wrapping_sub(now.0));
         }
+
         let is_promised = found != KeyState::Nothing && !reader.has_token && self.was_existence_just_shown(now);
         if found == KeyState::InDoubt && self.outdated_nil_at.is_within(times.lease_ms, now) || is_promised {
             return ReadVerdict::Value;
         }
+
         let is_leased = self.is_leased(times.lease_ms, now);
         if !is_leased && may_load() {
             self.give_lease(reader, times.lease_ms, now);
             return ReadVerdict::Lease;
         }
+
         if is_leased && self.is_holders_second_read(found, reader) {
             self.flags |= LoadFlags::ASKED_TWICE;
             self.note_get_miss(now, now);
             return ReadVerdict::Lease;
         }
+
         if found != KeyState::Nothing {
             return ReadVerdict::Value;
         }
+
         let wait_ms = reader.wait_ms.min(self.useful_wait_ms(reader, times, now));
         if !reader.has_token && (wait_ms == 0 || reader.blocks) {
             self.note_get_miss(now.after_ms(wait_ms), now);
@@ -265,16 +270,19 @@ impl LoadRecord {
             // limit allows, unless it is a GET and the previous lease brought no value.
             return if self.has_lease_just_expired(times.lease_ms, now) && !reader.has_token { 0 } else { u32::MAX };
         }
+
         if reader.has_token {
             return self.leased_at.left_ms(times.lease_ms, now);
         }
         if self.fruitless_ms > 0 {
             return 0;
         }
+
         self.flags.set(LoadFlags::CONTENDED, self.flags.contains(LoadFlags::CONTENDED) || !self.is_held_by(reader));
         if self.flags.contains(LoadFlags::CONTENDED) {
             return self.leased_at.left_ms(times.wait_ms, now);
         }
+
         if self.holder_wait_ends_ms == 0 {
             self.holder_wait_ends_ms = saturate_to_u16(now.since_ms(self.leased_at) + OWN_LEASE_WAIT_MS);
         }
@@ -376,6 +384,7 @@ impl LoadRecord {
         // to now: those clients get this value instead of nil, and will not load.
         self.nil_at = self.nil_at.earlier_of(now);
         self.outdated_nil_at = self.outdated_nil_at.earlier_of(now);
+
         let load_ms = match self.lease() {
             Some(lease) => (!lease.has_token).then(|| now.since_ms(lease.given)),
             // Suppose loads take longer than `LEASE`. A slow load's SET then ends a later client's lease, and the
@@ -383,6 +392,7 @@ impl LoadRecord {
             // lease. They show the real duration.
             None => (self.fruitless_ms > 0).then(|| now.since_ms(self.nil_at).min(self.fruitless_ms.into())),
         };
+
         if !self.expects_set(times.lease_ms, now) && !is_same {
             // No load is waiting for this SET, and it stores another value. Treat it as an update of the origin.
             self.note_change(times, now);
@@ -392,6 +402,7 @@ impl LoadRecord {
             // still give the next load the old value.
             self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         }
+
         self.note_stored();
         let doubt_ms = if self.nil_at.is_within(times.lease_ms, now) {
             self.outdated_nil_at.left_ms(times.lease_ms, now)

@@ -113,6 +113,7 @@ impl LoadRecords {
         {
             self.clean(now);
         }
+
         let is_full = self.by_key.len() >= self.records_max();
         match self.by_key.entry(name) {
             Entry::Occupied(known) => Some(known.into_mut()),
@@ -179,6 +180,7 @@ impl LoadRecords {
                 || load.has_pending_load(LEASE_MS_MAX, now)
                 || load.is_absent_at_origin(now)
         };
+
         let is_full = self.by_key.len() >= self.records_max();
         self.by_key.retain(|_, load| match load.ms_until_change_visible(now) {
             _ if load.has_recent_activity(lease_ms, now) => true,
@@ -191,11 +193,13 @@ impl LoadRecords {
             }
             _ => true,
         });
+
         if self.by_key.len() < RECORDS_PER_SHARD_MAX {
             self.wide = None;
         }
         self.clean_at = (2 * self.by_key.len()).min(self.records_max());
         self.cleaned_at = now;
+
         self.untracked_at = self.untracked_at.filter(|untracked_at| untracked_at.is_within(LEASE_MS_MAX, now));
         self.untracked_change_at = self.untracked_change_at.filter(|at| at.is_within(LAG_MS_MAX + LEASE_MS_MAX, now));
         self.by_key.shrink_to(self.clean_at);
@@ -227,9 +231,11 @@ mod tests {
             add(loads, &name, ms)?.note_get_miss(WrappingTime::from_unix_ms(ms), WrappingTime::from_unix_ms(ms));
             Some(())
         };
+
         for index in 0..RECORDS_PER_SHARD_MAX {
             assert_eq!(add(&mut loads, format!("k{index}"), 1000), Some(()));
         }
+
         assert_eq!(
             (
                 loads.untracked_load_doubt_ms(TIMES, WrappingTime::from_unix_ms(1000)),
@@ -238,6 +244,7 @@ mod tests {
             (0, None)
         );
         assert_eq!(loads.untracked_load_doubt_ms(TIMES, WrappingTime::from_unix_ms(2500)), 2500);
+
         assert_eq!(add(&mut loads, "late".into(), 7000), Some(()));
         assert!(!loads.clean(WrappingTime::from_unix_ms(7000)) && loads.by_key.len() == 1);
         assert!(loads.clean(WrappingTime::from_unix_ms(700_000)));
@@ -253,6 +260,7 @@ mod tests {
         };
         let causes: [fn(&mut LoadRecords, WrappingTime); 3] =
             [LoadRecords::note_untracked_activity, LoadRecords::note_flush, overflow];
+
         for cause in causes {
             let mut loads = LoadRecords::default();
             let later = WrappingTime::from_unix_ms(101_000);

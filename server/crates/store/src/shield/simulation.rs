@@ -112,6 +112,7 @@ impl World {
             Options { wait_ms: clients.wait_ms, lag_ms: clients.lag_ms, ..Options::default() }.effective_times(pace);
         let writing_ms = u64::from(times.lease_ms) * 4 / 3;
         let settled_ms = writing_ms + 150 + u64::from(times.lag_ms + 3 * times.lease_ms);
+
         let mut world = Self {
             random: fastrand::Rng::with_seed(seed),
             clients,
@@ -127,6 +128,7 @@ impl World {
             load: LoadRecord::default(),
             loads: 0,
         };
+
         // Writers do not overlap, because no cache can know in which order two concurrent writers changed the origin.
         let turn_ms = writing_ms / clients.writers.max(1) as u64;
         for writer in 0..clients.writers as u64 {
@@ -139,17 +141,20 @@ impl World {
             let then_ms = world.random.u64(..20);
             world.schedule(at_ms + gap_ms, Event::Write { sets, then_ms });
         }
+
         let mut at_ms = 0;
         while at_ms < settled_ms {
             at_ms += world.sample_exponential(60.0);
             world.schedule(at_ms, Event::Get);
         }
+
         while let Some(Reverse((at_ms, _, event))) = world.events.pop()
             && at_ms <= settled_ms
         {
             world.now_ms = at_ms;
             world.handle_event(event);
         }
+
         world.now_ms = settled_ms;
         let is_wrong = world.unexpired_value().is_some_and(|cached| cached.value != world.origin);
         Outcome { is_wrong, doubts: world.doubts, loads: world.loads }
@@ -210,6 +215,7 @@ impl World {
             None if !self.is_shielded => return self.start_origin_load(None),
             None => KeyState::Nothing,
         };
+
         let wait_ms = if self.random.f64() < self.clients.hurried { 0 } else { self.times.wait_ms };
         let reader = Reader { id: self.random.u32(1..20), wait_ms, blocks: true, has_token: self.clients.has_tokens };
         match self.load.decide_read(found, reader, self.times, self.now(), || true) {
@@ -270,10 +276,12 @@ fn cache_agrees_with_the_origin_and_causes_few_loads() {
         Workload { lag_ms: 5000, ..DEFAULT_WORKLOAD },
         Workload { lag_ms: 5000, has_tokens: true, ..DEFAULT_WORKLOAD },
     ];
+
     for (kind, load_ms_max) in kinds.into_iter().flat_map(|kind| [5, 300, 1500, 8000].map(|ms| (kind, ms))) {
         let clients = Workload { load_ms: f64::from(load_ms_max), load_ms_max, ..kind };
         let shielded = run_all_seeds(clients, true);
         let plain = run_all_seeds(clients, false);
+
         let wrong = shielded.iter().position(|outcome| outcome.is_wrong);
         assert_eq!(wrong, None, "the seed that ended with a wrong value: {clients:?}");
         let loads = |all: &[Outcome]| all.iter().map(|outcome| outcome.loads - outcome.doubts).sum::<u32>();

@@ -142,6 +142,7 @@ impl BucketArray {
                     return Some(place);
                 }
             }
+
             if !bucket.overflowed() {
                 return None;
             }
@@ -170,6 +171,7 @@ impl BucketArray {
             if let Some(place) = places.find(|&place| is_wanted(place)) {
                 return Some(place);
             }
+
             if !bucket.overflowed() {
                 return None;
             }
@@ -228,6 +230,7 @@ impl BucketArray {
         if self.len >= self.len_max {
             self.resize(SizeClass(self.size.0 + 1));
         }
+
         let mut at = home_bucket_index(hash, self.buckets.len());
         loop {
             let bucket = &self.buckets[at];
@@ -312,11 +315,13 @@ impl BucketArray {
     pub(crate) fn scan(&self, position: u32, mut visit: impl FnMut(EntryRef<'_>)) -> Option<u32> {
         /// Entries are prefetched this many buckets ahead, because each key must be read.
         const PREFETCH_AHEAD_BUCKETS: usize = 2;
+
         let count = self.buckets.len();
         let home_bucket = home_bucket_index(u64::from(position) << 32, count);
         if let Some(bucket) = self.buckets.get(home_bucket + PREFETCH_AHEAD_BUCKETS) {
             bucket.occupied().for_each(|lane| prefetch_read(bucket.address(lane)));
         }
+
         let mut at = home_bucket;
         for _ in 0..count {
             let bucket = &self.buckets[at];
@@ -327,11 +332,13 @@ impl BucketArray {
                     visit(entry);
                 }
             }
+
             if !bucket.overflowed() {
                 break;
             }
             at = self.next_bucket_index(at);
         }
+
         let next = ((home_bucket as u64 + 1) << 32).div_ceil(count as u64);
         u32::try_from(next).ok()
     }
@@ -341,6 +348,7 @@ impl BucketArray {
         if self.len == 0 {
             return None;
         }
+
         let mut at = home_bucket_index(random, self.buckets.len());
         loop {
             let occupied = self.buckets[at].occupied();
@@ -373,11 +381,13 @@ impl BucketArray {
     /// be read to compute its new home.
     fn resize(&mut self, size: SizeClass) {
         const PREFETCH_AHEAD_BUCKETS: usize = 4;
+
         let mut grown = Self::with_size(size, self.seed, self.load_max);
         for at in 0..self.buckets.len() {
             if let Some(bucket) = self.buckets.get(at + PREFETCH_AHEAD_BUCKETS) {
                 bucket.occupied().for_each(|lane| prefetch_read(bucket.address(lane)));
             }
+
             let bucket = &self.buckets[at];
             for lane in bucket.occupied() {
                 let place = Location { bucket: at, lane };
@@ -387,10 +397,12 @@ impl BucketArray {
                 grown.insert(hash, owned, bucket.meta(lane));
             }
         }
+
         self.len = grown.len;
         self.len_max = grown.len_max;
         self.size = grown.size;
         grown.len = 0;
+
         let old = std::mem::replace(&mut self.buckets, std::mem::take(&mut grown.buckets));
         if self.part_bits > 0 {
             // Free the old array at once. Lock-free prefetching never reads the arrays of a divided table.
@@ -490,6 +502,7 @@ impl TablePrefetchHint {
     pub(crate) fn prefetch_entry(&self, hash: u64, _pinned: &sync::Guard) {
         let Some((array, count)) = self.address_and_bucket_count() else { return };
         let at = home_bucket_index(hash, count);
+
         // SAFETY: the table published the array with its length. A replaced array is freed only when all threads that
         // were pinned at that time have unpinned, and this thread is pinned. The array's fields are atomics. Addresses
         // that are read here are only prefetched.
@@ -597,6 +610,7 @@ mod tests {
             for (hash, key) in &ascending {
                 load(&mut table, *hash, key);
             }
+
             for (hash, key) in order {
                 let place = table.find(hash, &key).expect("it was added");
                 assert_near_home(&table, hash, place);

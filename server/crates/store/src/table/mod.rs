@@ -321,12 +321,14 @@ mod tests {
         const PERMANENT_KEYS: u32 = 400;
         let mut table = Table::new(1, 0, true);
         add(&mut table, 0..PERMANENT_KEYS);
+
         let mut seen = Vec::new();
         let mut next = Some(0);
         for quarter in 1..=4_u64 {
             while let Some(position) = next.filter(|position| u64::from(*position) < quarter << 30) {
                 next = table.scan(position, |entry| seen.push(u32::from_le_bytes(entry.key().try_into().unwrap())));
             }
+
             let grows = quarter % 2 == 1;
             if grows {
                 add(&mut table, PERMANENT_KEYS..100_000)
@@ -335,6 +337,7 @@ mod tests {
             }
             assert_eq!(table.parts.is_some(), grows);
         }
+
         seen.retain(|number| *number < PERMANENT_KEYS);
         seen.sort_unstable();
         assert_eq!(seen, Vec::from_iter(0..PERMANENT_KEYS));

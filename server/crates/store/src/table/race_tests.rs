@@ -71,6 +71,7 @@ fn race<R: 'static>(len: u8, write: fn(&mut Shard) -> R) {
         let shard = std::sync::Arc::new(Published::with_keys(len));
         // The first pin creates a static. If the writer did that later, it would order the threads by accident.
         drop(sync::pin());
+
         let reader = loom::thread::spawn({
             let shard = shard.clone();
             move || shard.read()
@@ -188,6 +189,7 @@ fn reading_thread_is_safe_beside_commands() {
     let store = Store::new(SEED);
     assert!(store.reseed(SEED, WholeDatabases::from_bits(1)));
     let shard = store.key(0, b"").shard();
+
     let write = || {
         let mut ks = Keyspace::new(&store, &NoObserver, CommandContext::background_at(0));
         for len in [10, 100, UNDIVIDED_LEN_MAX + 1] {
@@ -197,6 +199,7 @@ fn reading_thread_is_safe_beside_commands() {
                 ks.put_string(&key, b"value", Ttl::Clear);
                 ks.release();
             }
+
             // A transaction that swaps database 0 away and back, and flushes it.
             ks.hold_all();
             (0..2).for_each(|_| ks.swap_databases(0, 1));
@@ -206,6 +209,7 @@ fn reading_thread_is_safe_beside_commands() {
             ks.release();
         }
     };
+
     std::thread::scope(|scope| {
         let writer = scope.spawn(write);
         let mut rng = fastrand::Rng::with_seed(SEED);

@@ -162,6 +162,7 @@ impl Buffer {
     pub(super) fn resize_range(&mut self, part: Range<usize>, len: usize) -> &mut [u8] {
         let old_end = self.len();
         let end = self.len() - part.len() + len;
+
         if end > old_end {
             if end > self.capacity() {
                 self.reserve_exact(round_up(end) - old_end);
@@ -177,6 +178,7 @@ impl Buffer {
                 self.shrink_to_size_class();
             }
         }
+
         &mut self.0[part.start..part.start + len]
     }
 

@@ -10,6 +10,7 @@ pub(crate) fn random_distinct_indexes(rng: &mut fastrand::Rng, len: usize, count
     if count >= len {
         return (0..len).collect();
     }
+
     let mut chosen = HashSet::with_capacity(count);
     for top in len - count..len {
         let pick = rng.usize(..=top);
@@ -17,6 +18,7 @@ pub(crate) fn random_distinct_indexes(rng: &mut fastrand::Rng, len: usize, count
             chosen.insert(top);
         }
     }
+
     let mut chosen: Vec<usize> = chosen.into_iter().collect();
     chosen.sort_unstable();
     chosen

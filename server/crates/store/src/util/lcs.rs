@@ -85,6 +85,7 @@ fn trace_back(a: &[u8], b: &[u8], table: &[u32]) -> Lcs {
     let mut run: Option<Match> = None;
     let mut i = a.len();
     let mut j = b.len();
+
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
             i -= 1;
@@ -103,6 +104,7 @@ fn trace_back(a: &[u8], b: &[u8], table: &[u32]) -> Lcs {
             }
         }
     }
+
     lcs.matches.extend(run);
     lcs.bytes.reverse();
     lcs

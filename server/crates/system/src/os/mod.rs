@@ -37,6 +37,7 @@ mod tests {
         while total(linux::user_and_system_cpu_time()) < before + Duration::from_millis(50) {
             assert!(began.elapsed() < Duration::from_secs(60), "the processor time does not grow");
         }
+
         let earlier = total(portable::user_and_system_cpu_time());
         let between = total(linux::user_and_system_cpu_time());
         // Allow 20 ms of slack, because Linux rounds user time and system time each down to 10 ms.

@@ -78,12 +78,14 @@ fn parse_operations(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<Vec<Operation>
             at += 2;
             continue;
         }
+
         let is_get = args.is(at, "GET") && operands >= 2;
         let is_set = args.is(at, "SET") && operands >= 3;
         let is_increment = args.is(at, "INCRBY") && operands >= 3;
         if !is_get && !is_set && !is_increment {
             return Err(CommandError::Syntax);
         }
+
         let field = FieldType::parse(args.get(at + 1))?;
         let offset = parse_field_offset(args.get(at + 2), field.bits, ctx.settings)?;
         let action = if is_get {
@@ -93,9 +95,11 @@ fn parse_operations(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> Result<Vec<Operation>
         } else {
             Action::Increment(args.integer(at + 3)?, overflow)
         };
+
         operations.push(Operation { action, field, offset });
         at += if is_get { 3 } else { 4 };
     }
+
     Ok(operations)
 }
 
@@ -130,6 +134,7 @@ fn run_operations_with_writes(
     let key = ctx.key(args, 1);
     let mut has_changed = grow_string_to_bit(ctx, &key, last_bit)?;
     let bytes = ctx.ks.string_bytes_mut(&key)?.unwrap_or_default();
+
     ctx.reply.array(operations.len());
     for operation in operations {
         let old = operation.field.read(bytes, operation.offset);
@@ -144,6 +149,7 @@ fn run_operations_with_writes(
             }
         }
     }
+
     if has_changed {
         ctx.keep_first_ttl_exact(&key);
         ctx.notify_changed(&key, EventClass::STRING, "setbit");
@@ -290,6 +296,7 @@ mod tests {
             ("i64", i128::from(i64::MIN) - 1, Some(i64::MAX), Some(i64::MIN)),
             ("u63", 1 << 63, Some(0), Some(i64::MAX)),
         ];
+
         for (text, value, wrapped, saturated) in cases {
             assert_eq!(field(text).apply_overflow(value, Wrap), wrapped, "{text} {value}");
             assert_eq!(field(text).apply_overflow(value, Saturate), saturated, "{text} {value}");

@@ -55,9 +55,11 @@ pub(super) fn bitop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => {}
     }
+
     let strings: Vec<_> = ctx.read_strings_from_arg(args, 3)?.into_iter().map(Option::unwrap_or_default).collect();
     let combined = combine(operation, &strings);
     let len = combined.len();
+
     let destination = ctx.key(args, 2);
     if !combined.is_empty() {
         ctx.ks.put_shared_string(&destination, Arc::new(LongString::from_vec(combined)), Ttl::Clear);
@@ -65,6 +67,7 @@ pub(super) fn bitop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     } else if ctx.ks.remove(&destination) {
         ctx.notify_changed(&destination, EventClass::GENERIC, "del");
     }
+
     ctx.reply.count(len);
     Ok(())
 }
@@ -75,6 +78,7 @@ fn combine(operation: Operation, strings: &[StringRef<'_>]) -> Vec<u8> {
     let Some((&first, others)) = strings.split_first() else { return Vec::new() };
     let mut result = first.joined().into_owned();
     result.resize(len, 0);
+
     match operation {
         Operation::Not => result.iter_mut().for_each(|byte| *byte = !*byte),
         Operation::And => others.iter().for_each(|other| bitwise_and_into(&mut result, &other.joined())),

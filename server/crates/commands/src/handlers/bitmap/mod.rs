@@ -49,11 +49,13 @@ fn setbit(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         b"1" => true,
         _ => return Err(CommandError::coded("ERR bit is not an integer or out of range")),
     };
+
     let key = ctx.key(args, 1);
     let grew = grow_string_to_bit(ctx, &key, offset)?;
     let Some(byte) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(offset / 8)) else {
         return Ok(());
     };
+
     let mask = mask(offset);
     let was_set = *byte & mask != 0;
     if wanted {
@@ -61,6 +63,7 @@ fn setbit(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     } else {
         *byte &= !mask;
     }
+
     if grew || was_set != wanted {
         ctx.notify_changed(&key, EventClass::STRING, "setbit");
     }
@@ -86,9 +89,11 @@ fn bitcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 5 {
         return Err(CommandError::Syntax);
     }
+
     let start = if args.len() > 2 { args.integer(2)? } else { 0 };
     let unit = Unit::parse(args, 4)?;
     let end = if args.len() > 3 { args.integer(3)? } else { -1 };
+
     let key = ctx.key(args, 1);
     let value = ctx.ks.read_bytes(&key)?.unwrap_or_default();
     let count = match unit.bit_range(start, end, value.len()) {
@@ -97,6 +102,7 @@ fn bitcount(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         _ => 0,
     };
+
     ctx.reply.count(count as usize);
     Ok(())
 }
@@ -111,9 +117,11 @@ fn bitpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 6 {
         return Err(CommandError::Syntax);
     }
+
     let start = if args.len() > 3 { args.integer(3)? } else { 0 };
     let unit = Unit::parse(args, 5)?;
     let end = if args.len() > 4 { args.integer(4)? } else { -1 };
+
     let key = ctx.key(args, 1);
     let position = match ctx.ks.read_bytes(&key)? {
         // A missing key counts as an infinite sequence of clear bits.
@@ -124,6 +132,7 @@ fn bitpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             find_bit(&value, wanted, range).or(clear_behind)
         }),
     };
+
     match position {
         Some(position) => ctx.reply.count(position),
         None => ctx.reply.integer(-1),
@@ -222,10 +231,12 @@ fn find_bit(bytes: &[u8], wanted: bool, range: RangeInclusive<usize>) -> Option<
     // XOR with `flip` turns the wanted bits into ones, so that one search finds both values.
     let flip = if wanted { 0 } else { 0xff };
     let first_one = |at: usize, byte: u8| (byte != 0).then(|| at * 8 + byte.leading_zeros() as usize);
+
     let head = (bytes.get(first)? ^ flip) & mask_from_bit(*range.start());
     if first == last {
         return first_one(first, head & mask_through_bit(*range.end()));
     }
+
     first_one(first, head)
         .or_else(|| {
             let middle = bytes.get(first + 1..last)?;
@@ -294,8 +305,10 @@ mod tests {
             let a = ends.0 % (bytes.len() * 8);
             let b = ends.1 % (bytes.len() * 8);
             let range = a.min(b)..=a.max(b);
+
             let ones = range.clone().filter(|&offset| is_set(&bytes, offset)).count() as u64;
             prop_assert_eq!(count_ones(&bytes, range.clone()), ones);
+
             for wanted in [false, true] {
                 let first = range.clone().find(|&offset| is_set(&bytes, offset) == wanted);
                 prop_assert_eq!(find_bit(&bytes, wanted, range.clone()), first);

@@ -65,6 +65,7 @@ fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) 
         // so it would bypass the delay after wrong passwords.
         return Err(CommandError::err("a transaction cannot log in"));
     }
+
     // Load the current settings instead of the batch's snapshot, because an earlier command of the batch may have
     // changed the users.
     let users = ctx.node.settings.load().users.clone();
@@ -73,10 +74,12 @@ fn log_in(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, name: &[u8], password: &[u8]) 
         ctx.node.note_login(&ctx.session.client, user);
         return Ok(true);
     }
+
     let delay_ms = ctx.node.note_failed_login(&ctx.session.client, args, name);
     if delay_ms == 0 {
         return Err(WRONG_PASSWORD);
     }
+
     if let Some(index) = lookup(args.get(0)) {
         ctx.stats.count_failure(index, &WRONG_PASSWORD);
     }
@@ -116,6 +119,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             return Err(CommandError::err(format_args!("Syntax error in HELLO option '{option}'")));
         }
     }
+
     if let Some((user, password)) = credentials
         && !log_in(ctx, args, user, password)?
     {
@@ -127,6 +131,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
     }
+
     if let Some(client_name) = client_name {
         ctx.session.client.facts().name = client_name;
     }
@@ -134,6 +139,7 @@ fn hello(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.session.set_resp(version);
         ctx.reply.set_version(version);
     }
+
     write_hello_reply(ctx, wants_cluster_id);
     Ok(())
 }
@@ -158,6 +164,7 @@ fn write_hello_reply(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
         caller if caller.is_on_sentinel_port() => "sentinel",
         _ => "standalone",
     };
+
     let reply = &mut ctx.reply;
     let zone = &ctx.settings.cluster.zone;
     reply.map(7 + usize::from(!zone.is_empty()) + usize::from(wants_cluster_id));
@@ -175,6 +182,7 @@ fn write_hello_reply(ctx: &mut Ctx<'_, '_>, wants_cluster_id: bool) {
     reply.bulk(role.as_bytes());
     reply.bulk(b"modules");
     reply.array(0);
+
     if !zone.is_empty() {
         reply.bulk(b"availability_zone");
         reply.bulk(zone.as_bytes());
@@ -200,6 +208,7 @@ fn ping(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() > 2 {
         return Err(CommandError::Arity("ping".into()));
     }
+
     if ctx.session.is_resp2_subscriber() {
         // A RESP2 client with subscriptions expects only messages, so the reply has the form of a message.
         ctx.reply.array(2);
@@ -230,9 +239,11 @@ fn quit(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     end(ctx.session, ctx.ks);
     ctx.session.unregister(&ctx.node.hub);
+
     // Write pending push messages before the reply. After RESET the client would mistake them for replies.
     let mailbox = &ctx.session.client.mailbox;
     while mailbox.has_pending() && mailbox.take(ctx.reply.buf()).is_none() {}
+
     let session = &mut *ctx.session;
     session.set_resp(RespVersion::V2);
     session.db = 0;
@@ -247,6 +258,7 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
         (facts.db, facts.no_touch, facts.no_evict) = (0, false, false);
     }
     session.update_is_plain();
+
     ctx.reply.set_version(RespVersion::V2);
     ctx.reply.simple("RESET");
     Ok(())

@@ -27,6 +27,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if exists && !options.replaces {
         return Err(CommandError::coded("BUSYKEY Target key name already exists."));
     }
+
     let ttl_ms =
         u64::try_from(args.integer(2)?).map_err(|_| CommandError::coded("ERR Invalid TTL value, must be >= 0"))?;
     let value = rdb::restore(args.get(3), &ctx.settings.encoding, payload_checks(ctx))?;
@@ -35,6 +36,7 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         _ if options.is_absolute => Some(ttl_ms),
         _ => Some(ctx.now_ms().saturating_add(ttl_ms).min(i64::MAX as u64)),
     };
+
     let has_passed = deadline_ms.is_some_and(|deadline_ms| deadline_ms <= ctx.now_ms());
     if has_passed {
         if ctx.ks.remove(&key) {
@@ -44,22 +46,26 @@ pub(super) fn restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.ok();
         return Ok(());
     }
+
     let len = match &value {
         rdb::RestoredValue::String(bytes) => bytes.len(),
         rdb::RestoredValue::Object(object) => object.memory_usage(),
     };
     ctx.check_memory_for_growth(&key, 0, len)?;
+
     if exists {
         ctx.ks.remove(&key);
     }
     let ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
     ctx.ks.put_restored(&key, value, ttl);
     restore_idle_time_or_frequency(ctx, &key, &options);
+
     ctx.notify_changed(&key, EventClass::GENERIC, "restore");
     if ctx.ks.records_effects() {
         let deadline = deadline_ms.unwrap_or(0).to_string();
         ctx.ks.record_effect(&key, &[b"RESTORE", key.bytes, deadline.as_bytes(), args.get(3), b"REPLACE", b"ABSTTL"]);
     }
+
     ctx.reply.ok();
     Ok(())
 }
@@ -120,6 +126,7 @@ impl RestoreOptions {
             }
             at += 1;
         }
+
         Ok(options)
     }
 }

@@ -151,15 +151,18 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         at += 1;
     }
+
     let from = ctx.key(args, 1);
     let to = ctx.node.store.key(to_db, args.get(2));
     if from_db == to_db && from.bytes == to.bytes {
         return Err(SAME_OBJECT_ERROR);
     }
+
     ctx.check_kept_memory_for_move(&from, to_db, to.bytes, None)?;
     // Only collections count as growth: the copy of a long string shares the memory of the original.
     let object = ctx.ks.peek(&from).filter(|entry| entry.value().as_string().is_none());
     ctx.check_memory_for_growth(&to, 0, object.map_or(0, |entry| entry.uncompressed_memory_usage()))?;
+
     let source = ctx.ks.read(&from).map(|entry| {
         let value = match entry.value() {
             Value::String(StringRef::Long(string)) => OwnedValue::String(string.clone()),
@@ -169,6 +172,7 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         };
         (value, entry.deadline_ms(), entry.marks())
     });
+
     let copied = ctx.ks.in_database(to_db, |ks| {
         let Some((value, deadline_ms, marks)) = source.filter(|_| replaces || !ks.exists(&to)) else { return false };
         ks.remove(&to);
@@ -177,6 +181,7 @@ fn copy(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ks.notify_change(&to, EventClass::GENERIC, "copy_to");
         true
     });
+
     ctx.reply.integer(i64::from(copied));
     Ok(())
 }
@@ -186,14 +191,17 @@ fn r#move(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if ctx.session.caller.is_redirected() {
         return Err(CommandError::err("MOVE is not allowed in cluster mode"));
     }
+
     let from_db = ctx.session.db;
     let to_db = parse_db_index(args, 2)?;
     if from_db == to_db {
         return Err(SAME_OBJECT_ERROR);
     }
+
     let key = ctx.key(args, 1);
     let to = ctx.node.store.key(to_db, args.get(1));
     ctx.check_kept_memory_for_move(&key, to_db, to.bytes, None)?;
+
     let is_taken = ctx.ks.in_database(to_db, |ks| ks.exists(&to));
     let moved = if is_taken { None } else { ctx.ks.take(&key) };
     if let Some((value, deadline_ms, marks)) = moved {
@@ -230,11 +238,13 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         );
         return Ok(());
     }
+
     let key = ctx.key(args, 2);
     let Some(entry) = ctx.ks.peek(&key) else {
         ctx.reply.null();
         return Ok(());
     };
+
     let counts_uses = matches!(ctx.settings.maxmemory_policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu);
     match spec.name {
         "encoding" => ctx.reply.bulk(encoding(entry).as_bytes()),

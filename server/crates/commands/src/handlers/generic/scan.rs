@@ -31,6 +31,7 @@ pub(super) fn keys(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 count += 1;
             }
         };
+
         match slots {
             Some(slots) => ctx.ks.for_each_entry_in(slots, visit),
             None => ctx.ks.for_each_entry(visit),
@@ -57,6 +58,7 @@ pub(super) fn randomkey(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
 pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let cursor = number::parse_u64(args.get(1)).ok_or(CommandError::coded("ERR invalid cursor"))?;
     let options = ScanOptions::parse(args, false)?;
+
     let mut keys = Vec::new();
     let mut writer = ReplyWriter::new(&mut keys, ctx.reply.version());
     let mut count = 0;
@@ -66,6 +68,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             count += 1;
         }
     };
+
     let next = if ctx.is_clustered() && ctx.ks.database().whole_slot().is_none() {
         // Skip other nodes' slots for a cluster client, which scans each node itself. For any other client, stop at
         // such a slot, so that the next SCAN is routed to the slot's owner.
@@ -75,6 +78,7 @@ pub(super) fn scan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     } else {
         ctx.ks.scan(cursor, options.count, &mut visit)
     };
+
     ctx.reply.array(2);
     ctx.reply.bulk(itoa::Buffer::new().format(next).as_bytes());
     ctx.reply.array(count);
@@ -97,6 +101,7 @@ pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
     if only.is_some_and(|slot| slot != from.slot) {
         return Err(CommandError::err("Cursor slot mismatch with SLOT argument"));
     }
+
     let is_wanted = |slot| [only, whole].into_iter().flatten().all(|wanted| wanted == slot);
     let mut keys: Vec<Box<[u8]>> = Vec::new();
     // The executor treats the cursor as a key, and has locked its shard. Release it: the scan locks one shard at a
@@ -107,12 +112,14 @@ pub(super) fn clusterscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
             keys.push(entry.key().into());
         }
     });
+
     let cursor = match SlotCursor::unpack(next) {
         SlotCursor { slot, position } if next != 0 && is_wanted(slot) => {
             format!("0-{{{}}}-{position}", HASH_TAG_BY_SLOT[usize::from(slot)])
         }
         _ => "0".to_owned(),
     };
+
     ctx.reply.array(2);
     ctx.reply.bulk(cursor.as_bytes());
     ctx.reply.array(keys.len());
@@ -208,6 +215,7 @@ impl<'a> ScanOptions<'a> {
             }
             at += 2;
         }
+
         Ok(options)
     }
 }

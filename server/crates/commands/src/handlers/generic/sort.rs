@@ -26,8 +26,10 @@ pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let query = SortOptions::parse(args, true)?;
     check_pattern_permissions(ctx, args)?;
     let Some(store_at) = query.store_at else { return reply_sorted(ctx, args, &query) };
+
     let source = read_source(ctx.ks, &ctx.key(args, 1))?;
     let sorted = sorted_elements(ctx.ks, source.as_deref(), &query, true)?;
+
     let mut list = List::new();
     let mut bytes = 0;
     let fits = for_each_output(ctx.ks, &sorted, &query, |value| {
@@ -39,6 +41,7 @@ pub(super) fn sort(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !fits {
         return Err(CommandError::err("the result exceeds the maximum allowed size"));
     }
+
     drop(sorted);
     ctx.check_memory_for_growth(&ctx.key(args, store_at), 0, bytes)?;
     store_sorted_list(ctx, args, store_at, list);
@@ -96,6 +99,7 @@ fn store_sorted_list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, store_at: usize, li
         ctx.ks.put_object(&key, list.into_object(), Ttl::Clear);
         ctx.notify_changed(&key, EventClass::LIST, "sortstore");
     }
+
     ctx.reply.count(len);
 }
 
@@ -143,6 +147,7 @@ impl<'a> SortOptions<'a> {
             }
             at += 1;
         }
+
         Ok(query)
     }
 }
@@ -168,10 +173,12 @@ impl LookupPattern<'_> {
             Some(at) => (&behind[..at], Some(&behind[at + 2..])),
             None => (behind, None),
         };
+
         name.clear();
         name.extend_from_slice(prefix);
         name.extend_from_slice(element);
         name.extend_from_slice(suffix);
+
         let key = ks.key(name);
         match (ks.read(&key)?.value(), field) {
             (value, Some(field)) => match value.as_typed::<Hash>().ok()? {
@@ -215,6 +222,7 @@ fn sorted_elements<'k>(
         }
         Some(_) => return Err(WrongType.into()),
     }
+
     // Sort a set alphabetically despite `BY nosort` if the result is stored or goes to a script, so that it is
     // deterministic.
     let (is_alpha, by, keeps_order) = if query.keeps_order && is_set && needs_order {
@@ -227,6 +235,7 @@ fn sorted_elements<'k>(
     } else if query.descends && !is_set {
         elements.reverse();
     }
+
     elements.truncate(query.take.map_or(usize::MAX, |take| query.skip.saturating_add(take)));
     elements.drain(..query.skip.min(elements.len()));
     Ok(elements)
@@ -268,6 +277,7 @@ fn sorted_by_weight<'k>(
         };
         weighed.push((weight, element));
     }
+
     weighed.sort_by(|a, b| if descends { compare_by_weight(b, a) } else { compare_by_weight(a, b) });
     Ok(weighed.into_iter().map(|(_, element)| element).collect())
 }

@@ -28,11 +28,13 @@ pub(super) fn wait(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.integer(ctx.session.remote.acknowledged);
         return Ok(());
     }
+
     if let Some(slots) = parse_slot_positions(args) {
         ctx.ks.release();
         ctx.reply.integer(min_confirmed_replicas(ctx.node, slots.into_iter()));
         return Ok(());
     }
+
     validate_args(args)?;
     ctx.reply.integer(0);
     Ok(())

@@ -46,10 +46,12 @@ fn geoadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         options |= *option;
         first += 1;
     }
+
     let rest = args.len().saturating_sub(first);
     if rest == 0 || !rest.is_multiple_of(3) || options.contains(AddOptions::NX | AddOptions::XX) {
         return Err(CommandError::Syntax);
     }
+
     // Check all positions before adding the first member.
     let places = (first..args.len()).step_by(3).map(|at| {
         let score = parse_position(args, at)?.to_score().ok_or(CommandError::NotFloat)?;
@@ -95,6 +97,7 @@ fn geodist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         5 => parse_unit(args, 4)?,
         _ => return Err(CommandError::Syntax),
     };
+
     let distance_m = ctx.ks.read_collection::<ZSet>(&key)?.and_then(|set| {
         let from = set.score(args.get(2))?;
         let to = set.score(args.get(3))?;

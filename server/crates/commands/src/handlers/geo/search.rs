@@ -108,6 +108,7 @@ fn find_in_score_ranges<'s>(
         })
         .take(enough)
         .collect();
+
     let count = if wanted.count == 0 { places.len() } else { wanted.count.min(places.len()) };
     // COUNT without an order returns the nearest members, unless ANY is set.
     let order = wanted.order.or((wanted.count > 0 && !wanted.any).then_some(DistanceOrder::Nearest));
@@ -135,6 +136,7 @@ fn partial_sort_by_distance(places: &mut [FoundMember<'_>], count: usize, order:
 fn reply_found_members(reply: &mut ReplyWriter<'_>, places: &[FoundMember<'_>], wanted: &SearchArgs) {
     let options = [wanted.with_distance, wanted.with_hash, wanted.with_position];
     let option_count = options.into_iter().filter(|&is_set| is_set).count();
+
     reply.array(places.len());
     for place in places {
         if option_count > 0 {
@@ -247,6 +249,7 @@ impl SearchArgs {
             destination_at: (form == SearchCommand::SearchStore).then_some(1),
             stores_distance: false,
         };
+
         let mut parser = SearchArgsParser { args, form, set, at: form.first_option_index(), center_kind: None, found };
         parser.parse_positional_args()?;
         while parser.at < args.len() {
@@ -255,6 +258,7 @@ impl SearchArgs {
             }
             parser.at += 1;
         }
+
         parser.check_option_combination()?;
         Ok(parser.found)
     }
@@ -352,6 +356,7 @@ impl SearchArgsParser<'_, '_> {
         } else {
             return Ok(false);
         }
+
         self.at += 1;
         Ok(true)
     }
@@ -361,6 +366,7 @@ impl SearchArgsParser<'_, '_> {
         if !self.form.is_geosearch() || self.found.polygon.is_some() {
             return Ok(false);
         }
+
         let is_box = matches!(self.found.shape, Some(Shape::Box { .. }));
         let is_circle = matches!(self.found.shape, Some(Shape::Circle { .. }));
         if self.center_kind != Some(CenterKind::Position) && self.is_option_with_values("frommember", 1) {
@@ -385,6 +391,7 @@ impl SearchArgsParser<'_, '_> {
         } else {
             return Ok(false);
         }
+
         Ok(true)
     }
 
@@ -408,6 +415,7 @@ impl SearchArgsParser<'_, '_> {
                 "{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
+
         let missing = if !self.form.is_geosearch() || found.polygon.is_some() {
             None
         } else if self.center_kind.is_none() {
@@ -421,6 +429,7 @@ impl SearchArgsParser<'_, '_> {
             let name = String::from_utf8_lossy(self.args.get(0));
             return Err(CommandError::err(format_args!("exactly one of {missing} can be specified for {name}")));
         }
+
         if found.any && found.count == 0 {
             return Err(CommandError::coded("ERR the ANY argument requires COUNT argument"));
         }

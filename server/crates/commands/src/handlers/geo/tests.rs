@@ -40,6 +40,7 @@ fn options_that_contradict_each_other_are_refused() {
         ("FROMMEMBER Palermo BYRADIUS 1 parsec", "unsupported unit"),
         ("FROMMEMBER nobody BYRADIUS 1 km", "member nobody does not exist"),
     ];
+
     for (options, refusal) in refusals {
         let reply = harness.run(&format!("GEOSEARCH places {options}"));
         assert!(reply.starts_with("-ERR") && reply.contains(refusal), "{options}: {reply}");

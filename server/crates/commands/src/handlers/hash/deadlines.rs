@@ -44,6 +44,7 @@ fn run_hexpire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Comm
     let condition = ExpireCondition::parse(args, fields_at)?;
     let fields = FieldArgs::parse(args, fields_at, 1, NUMFIELDS_ERROR)?;
     let expiry = parse_expiry(ctx, form, args.get(2))?;
+
     let is_there = edit_hash(ctx.ks, &key, fields.names(), |_| ())?.is_some();
     let names: Vec<&[u8]> = fields.names().collect();
     let outcomes = if is_there {
@@ -52,6 +53,7 @@ fn run_hexpire(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, form: ExpireForm) -> Comm
         ctx.ks.record_write_to_absent(&key);
         vec![FieldExpireOutcome::Missing; names.len()]
     };
+
     ctx.reply.array(outcomes.len());
     outcomes.into_iter().for_each(|outcome| ctx.reply.integer(outcome as i64));
     Ok(())
@@ -93,6 +95,7 @@ fn expire_fields(
     // Only the owner deletes fields whose new deadline has passed. A replica stores the deadline, and waits for the
     // owner's HDEL.
     let is_past = deadline_ms <= now_ms && ctx.ks.command_context().role == ExpiryRole::Owner;
+
     let mut is_shortened = false;
     let mut expire_field = |hash: &mut Hash, field: &[u8]| {
         let old_ms = match hash.deadline(field, now_ms) {
@@ -107,14 +110,17 @@ fn expire_fields(
             hash.remove(field, now_ms);
             return FieldExpireOutcome::Deleted;
         }
+
         is_shortened |= old_ms.is_none_or(|old_ms| deadline_ms < old_ms);
         hash.set_deadline(field, deadline_ms, now_ms);
         FieldExpireOutcome::Set
     };
+
     let outcomes = edit_hash(ctx.ks, key, fields, |hash| {
         fields.iter().map(|field| expire_field(hash, field)).collect::<Vec<_>>()
     })?;
     let outcomes = outcomes.unwrap_or_default();
+
     if is_shortened {
         ctx.ks.record_shortened_ttl(key);
     } else if outcomes.contains(&FieldExpireOutcome::Missing) {
@@ -135,6 +141,7 @@ fn record_expire_outcomes(
     if outcomes.contains(&FieldExpireOutcome::Deleted) {
         record_expired_fields(ctx, key, &fields_with_outcome(fields, outcomes, FieldExpireOutcome::Deleted));
     }
+
     if outcomes.contains(&FieldExpireOutcome::Set) {
         ctx.ks.note_field_deadline(key, deadline_ms);
         if ctx.ks.records_effects() {
@@ -202,6 +209,7 @@ fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) ->
     let now_ms = ctx.now_ms();
     let fields = FieldArgs::parse(args, 2, 1, CommandError::Syntax)?;
     let hash = ctx.ks.read_collection::<Hash>(&key)?;
+
     ctx.reply.array(fields.len());
     for field in fields.names() {
         ctx.reply.integer(match hash.as_deref().map_or(FieldDeadline::Missing, |hash| hash.deadline(field, now_ms)) {
@@ -217,9 +225,11 @@ fn reply_deadlines(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, show: impl Fn(u64) ->
 pub(super) fn hpersist(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let fields = FieldArgs::parse(args, 2, 1, NUMFIELDS_ERROR)?;
+
     let is_there = edit_hash(ctx.ks, &key, fields.names(), |_| ())?.is_some();
     let names: Vec<&[u8]> = fields.names().collect();
     let before = if is_there { persist_fields(ctx, &key, &names)? } else { vec![FieldDeadline::Missing; names.len()] };
+
     ctx.reply.array(before.len());
     for deadline in before {
         ctx.reply.integer(match deadline {
@@ -265,6 +275,7 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     {
         return Err(CommandError::OutOfMemory);
     }
+
     let now_ms = ctx.now_ms();
     let names: Vec<&[u8]> = fields.names().collect();
     ctx.reply.array(names.len());
@@ -272,6 +283,7 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let is_there = edit_hash(ctx.ks, &key, &names, |hash| {
         names.iter().for_each(|field| reply.optional_bulk(hash.get(field, now_ms)));
     })?;
+
     if is_there.is_none() {
         if let DeadlineChange::Expire(_) = change {
             ctx.ks.record_write_to_absent(&key);
@@ -279,6 +291,7 @@ pub(super) fn hgetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         names.iter().for_each(|_| ctx.reply.null());
         return Ok(());
     }
+
     match change {
         DeadlineChange::None => {}
         DeadlineChange::Persist => drop(persist_fields(ctx, &key, &names)?),
@@ -340,6 +353,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.integer(0);
         return Ok(());
     }
+
     let deadline_ms = match request.deadlines {
         HsetexTtlOption::Set(expiry) => Some(ctx.deadline_ms(expiry)),
         _ => None,
@@ -352,6 +366,7 @@ pub(super) fn hsetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     } else {
         set_fields(ctx, &key, &request, deadline_ms)?;
     }
+
     ctx.reply.integer(1);
     Ok(())
 }
@@ -392,6 +407,7 @@ fn set_fields(
             }
         }
     })?;
+
     record_hsetex_effect(ctx, key, request, deadline_ms);
     ctx.notify_changed(key, EventClass::HASH, "hset");
     if let Some(deadline_ms) = deadline_ms {
@@ -407,6 +423,7 @@ fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRe
     if !ctx.ks.records_effects() {
         return;
     }
+
     let mut deadline = itoa::Buffer::new();
     let mut count = itoa::Buffer::new();
     let mut words = vec![&b"HSETEX"[..], key.bytes];
@@ -416,6 +433,7 @@ fn record_hsetex_effect(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, request: &HsetexRe
         None => {}
     }
     words.extend([&b"FIELDS"[..], count.format(request.fields.len()).as_bytes()]);
+
     let pairs: Vec<&[u8]> = request.fields.pairs().flat_map(|(field, value)| [field, value]).collect();
     record_effect_with_fields(ctx, key, &words, &pairs);
 }
@@ -427,6 +445,7 @@ impl<'a> HsetexRequest<'a> {
         let mut deadlines = HsetexTtlOption::Clear;
         let mut at = 2;
         let fields_at = FieldArgs::keyword_index(args, 2)?;
+
         while at < fields_at {
             if let Some(condition) = HsetexCondition::parse(args, at) {
                 let slot = if condition.is_on_fields() { &mut on_fields } else { &mut on_hash };
@@ -436,6 +455,7 @@ impl<'a> HsetexRequest<'a> {
                 at += 1;
                 continue;
             }
+
             let form = ExpireForm::from_option_name(args.get(at)).filter(|_| at + 1 < fields_at);
             if form.is_none() && !args.is(at, "KEEPTTL") || deadlines != HsetexTtlOption::Clear {
                 return Err(CommandError::Syntax);
@@ -451,6 +471,7 @@ impl<'a> HsetexRequest<'a> {
                 }
             }
         }
+
         Ok(Self { on_hash, on_fields, deadlines, fields: FieldArgs::parse(args, at, 2, NUMFIELDS_ERROR)? })
     }
 

@@ -139,6 +139,7 @@ fn set_fields(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Result<usize, CommandEr
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Arity(ctx.spec.name.into()));
     }
+
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
@@ -149,6 +150,7 @@ fn set_fields(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> Result<usize, CommandEr
         }
         created
     })?;
+
     ctx.notify_changed(&key, EventClass::HASH, "hset");
     Ok(created)
 }
@@ -160,9 +162,11 @@ pub(super) fn hsetnx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let value = args.get(3);
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
+
     let is_new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
         !hash.contains(field, now_ms) && hash.insert(field, value, now_ms, limits)
     })?;
+
     if is_new {
         ctx.notify_changed(&key, EventClass::HASH, "hset");
     }
@@ -177,12 +181,14 @@ pub(super) fn hdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let removed =
         edit_hash(ctx.ks, &key, args.from(2), |hash| args.from(2).filter(|field| hash.remove(field, now_ms)).count())?;
     let removed = removed.unwrap_or(0);
+
     if removed > 0 {
         ctx.notify_changed(&key, EventClass::HASH, "hdel");
         ctx.ks.remove_if_empty::<Hash>(&key);
     } else {
         ctx.ks.record_write_to_absent(&key);
     }
+
     ctx.reply.count(removed);
     Ok(())
 }
@@ -192,6 +198,7 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let fields = FieldArgs::parse(args, 2, 1, NUMFIELDS_ERROR)?;
+
     ctx.reply.array(fields.len());
     let reply = &mut ctx.reply;
     let removed = edit_hash(ctx.ks, &key, fields.names(), |hash| {
@@ -204,6 +211,7 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         removed
     })?;
+
     if removed.as_ref().is_none_or(Vec::is_empty) {
         ctx.ks.record_write_to_absent(&key);
     }
@@ -211,6 +219,7 @@ pub(super) fn hgetdel(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         fields.names().for_each(|_| ctx.reply.null());
         return Ok(());
     };
+
     if !removed.is_empty() {
         record_effect_with_fields(ctx, &key, &[b"HDEL", key.bytes], &removed);
         ctx.notify_changed(&key, EventClass::HASH, "hdel");
@@ -226,6 +235,7 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let field = args.get(2);
     let now_ms = ctx.now_ms();
     let limits = &ctx.settings.encoding;
+
     // Errors occur only for an existing field, so a failure never leaves a newly created hash empty.
     let new = edit_or_insert_hash(ctx.ks, &key, [field], |hash| {
         let old = hash.get(field, now_ms).map_or(Some(0), number::parse_i64);
@@ -234,6 +244,7 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         hash.insert_keeping_deadline(field, itoa::Buffer::new().format(new).as_bytes(), now_ms, limits);
         Ok::<_, CommandError>(new)
     })??;
+
     ctx.keep_first_ttl_exact(&key);
     ctx.notify_changed(&key, EventClass::HASH, "hincrby");
     ctx.reply.integer(new);
@@ -246,6 +257,7 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     if !increment.is_finite() {
         return Err(CommandError::coded("ERR value is NaN or Infinity"));
     }
+
     let key = ctx.key(args, 1);
     let field = args.get(2);
     let now_ms = ctx.now_ms();
@@ -257,15 +269,18 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandRes
     if !sum.is_finite() {
         return Err(CommandError::coded("ERR increment would produce NaN or Infinity"));
     }
+
     let mut new = Vec::new();
     sum.write(&mut new);
     let expires = set_keeping_deadline(ctx, &key, field, &new)?;
+
     // Record the result, so that replicas do not depend on equal floating-point arithmetic.
     if expires {
         ctx.ks.record_effect(&key, &[b"HSETEX", key.bytes, b"KEEPTTL", b"FIELDS", b"1", field, &new]);
     } else {
         ctx.ks.record_effect(&key, &[b"HSET", key.bytes, field, &new]);
     }
+
     ctx.keep_first_ttl_exact(&key);
     ctx.notify_changed(&key, EventClass::HASH, "hincrbyfloat");
     ctx.reply.bulk(&new);
@@ -298,6 +313,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         ctx.reply.optional_bulk(drawn.map(|(field, _)| field));
         return Ok(());
     }
+
     let count = args.signed_count(2)?;
     let with_values = match args.len() {
         3 => false,
@@ -307,6 +323,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     if with_values && !(-i64::MAX / 2..=i64::MAX / 2).contains(&count) {
         return Err(CommandError::coded("ERR value is out of range"));
     }
+
     reply_random_fields(ctx, &key, count, with_values)
 }
 
@@ -317,6 +334,7 @@ fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_va
         ctx.reply.array(0);
         return Ok(());
     };
+
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
         let drawn = hash.random_distinct(ctx.rng, wanted, now_ms);
@@ -324,6 +342,7 @@ fn reply_random_fields(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64, with_va
         drawn.into_iter().for_each(|pair| write_pair(&mut ctx.reply, pair, with_values));
         return Ok(());
     }
+
     write_pairs_header(&mut ctx.reply, wanted, with_values);
     // If over a quarter of the fields have expired, collect the live ones once. Each random draw from the hash itself
     // might scan all of it to find a live field.
@@ -368,6 +387,7 @@ pub(super) fn hscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };
+
     let options = ScanArgs::parse(args, 3, ScannedType::Hash)?;
     scan_args::reply_page(&mut ctx.reply, |reply| {
         let mut written = 0;

@@ -63,11 +63,13 @@ fn edit_hash<R>(
     let Some(mut hash) = ks.collection_mut::<Hash>(key)? else { return Ok(None) };
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(Some(change(&mut hash))) };
     drop(hash);
+
     remove_expired_fields(ks, key, names, earliest_ms);
     let Some(mut hash) = ks.collection_mut::<Hash>(key)? else { return Ok(None) };
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
     drop(hash);
+
     if !has_deadlines {
         ks.forget_field_deadlines(key);
     }
@@ -85,11 +87,13 @@ fn edit_or_insert_hash<R>(
     let mut hash = ks.collection_or_insert::<Hash>(key)?;
     let Some(earliest_ms) = hash.earliest_deadline() else { return Ok(change(&mut hash)) };
     drop(hash);
+
     remove_expired_fields(ks, key, names, earliest_ms);
     let mut hash = ks.collection_or_insert::<Hash>(key)?;
     let result = change(&mut hash);
     let has_deadlines = hash.earliest_deadline().is_some();
     drop(hash);
+
     if !has_deadlines {
         ks.forget_field_deadlines(key);
     }
@@ -112,6 +116,7 @@ fn remove_expired_fields(
     if ks.command_context().role == ExpiryRole::Replica || earliest_ms > now_ms {
         return;
     }
+
     ks.expire_fields(key, |hash| {
         let mut taken = Vec::new();
         for name in names {

@@ -8,9 +8,11 @@ fn field_is_hidden_from_its_deadline_on() {
     let mut node = Harness::without_ttl_jitter();
     node.run_flattened("HSET h a 1 b 2");
     assert_eq!(node.run_flattened("HPEXPIRE h 1500 FIELDS 2 a none"), ":1 :-2");
+
     node.now_ms += 1499;
     assert_eq!(node.run_flattened("HGET h a"), "1");
     assert_eq!(node.run_flattened("HTTL h FIELDS 3 a b none"), ":0 :-1 :-2");
+
     node.now_ms += 1;
     assert_eq!(node.run_flattened("HMGET h a b"), "$-1 2");
     assert_eq!(node.run_flattened("HLEN h"), ":2", "it counts until it is removed");
@@ -110,10 +112,12 @@ fn effects_contain_final_deadlines_and_sums() {
     let mut node = Harness::without_ttl_jitter();
     node.run_flattened("HSET h a 1 b 1");
     node.take_effects();
+
     node.run_flattened("HEXPIRE h 100 NX FIELDS 2 a none");
     node.run_flattened("HINCRBYFLOAT h a 0.5");
     node.run_flattened("HINCRBYFLOAT h b 0.5");
     node.run_flattened("HSETEX h FNX PX 50 FIELDS 1 c 1");
+
     assert_eq!(
         node.take_effects(),
         [

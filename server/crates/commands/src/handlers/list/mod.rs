@@ -200,6 +200,7 @@ fn lrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.raw(shared::EMPTY_ARRAY);
         return Ok(());
     };
+
     let (first, count) = resolve_range(start, stop, list.len());
     ctx.reply.array(count);
     if count > 0 {
@@ -216,6 +217,7 @@ fn lpos(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         Some(list) => list.positions(args.get(2), query),
         None => Vec::new(),
     };
+
     if wants_array {
         ctx.reply.array(found.len());
         found.into_iter().for_each(|index| ctx.reply.count(index));
@@ -236,10 +238,12 @@ fn parse_lpos_options(args: &Args<'_>) -> Result<(PositionQuery, bool), CommandE
         let number = args.integer_at_least(index, 0, refusal)?;
         Ok::<_, CommandError>(usize::try_from(number).unwrap_or(usize::MAX))
     };
+
     for at in (3..args.len()).step_by(2) {
         if at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
+
         if args.is(at, "RANK") {
             query.rank = args.signed_count(at + 1)?;
             if query.rank == 0 {
@@ -257,6 +261,7 @@ fn parse_lpos_options(args: &Args<'_>) -> Result<(PositionQuery, bool), CommandE
             return Err(CommandError::Syntax);
         }
     }
+
     Ok((query, wants_array))
 }
 
@@ -280,6 +285,7 @@ fn linsert(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !after && !args.is(2, "BEFORE") {
         return Err(CommandError::Syntax);
     }
+
     let key = ctx.key(args, 1);
     let Some(mut list) = ctx.ks.collection_mut::<List>(&key)? else {
         ctx.reply.integer(0);
@@ -289,6 +295,7 @@ fn linsert(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.integer(-1);
         return Ok(());
     }
+
     let len = list.len();
     drop(list);
     ctx.notify_changed(&key, EventClass::LIST, "linsert");
@@ -321,6 +328,7 @@ fn ltrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.ok();
         return Ok(());
     };
+
     let (first, count) = resolve_range(start, stop, list.len());
     if count == 0 {
         drop(list);
@@ -333,6 +341,7 @@ fn ltrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         drop(list);
         ctx.notify_changed(&key, EventClass::LIST, "ltrim");
     }
+
     ctx.reply.ok();
     Ok(())
 }

@@ -65,6 +65,7 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, end: ListEnd, count: usize) ->
         ListEnd::Head => list.iter().take(count).for_each(|element| ctx.reply.bulk(element)),
         ListEnd::Tail => list.iter_back().take(count).for_each(|element| ctx.reply.bulk(element)),
     }
+
     // If all elements are popped, remove the key with the whole list, so that it is freed after the lock is released.
     let is_whole = count == list.len();
     if !is_whole {
@@ -105,6 +106,7 @@ impl<'a> LmpopArgs<'a> {
             .and_then(|numkeys| numkeys.checked_add(keys_from))
             .filter(|&end_at| end_at < args.len())
             .ok_or(CommandError::Syntax)?;
+
         let end = ListEnd::parse(args, end_at)?;
         let count = match args.len() - end_at {
             1 => 1,
@@ -128,6 +130,7 @@ impl<'a> LmpopArgs<'a> {
             if !ctx.ks.has_collection::<List>(&key)? || !may_pop(ctx, &key) {
                 continue;
             }
+
             ctx.reply.array(2);
             ctx.reply.bulk(key.bytes);
             let popped = pop_many(ctx, &key, self.end, self.count)?;
@@ -189,6 +192,7 @@ fn move_element(
     if has_other_type {
         return Err(WrongType.into());
     }
+
     let limits = &ctx.settings.encoding;
     from.drop_from(&mut list, 1, limits);
     // Do not delete an emptied source that is also the destination: the element is pushed back below.
@@ -197,6 +201,7 @@ fn move_element(
     to.push(&mut *ctx.ks.collection_or_insert::<List>(destination)?, element.as_bytes(), limits);
     ctx.reply.bulk(element.as_bytes());
     ctx.notify_changed(destination, EventClass::LIST, to.push_event());
+
     if was_last {
         ctx.ks.remove(source);
     }
@@ -206,6 +211,7 @@ fn move_element(
     if was_last {
         ctx.ks.publish_event(source, EventClass::GENERIC, "del");
     }
+
     record_move_effects(ctx, source, destination, (from, to), element.as_bytes());
     Ok(true)
 }
@@ -239,17 +245,20 @@ pub(super) fn brpop(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn pop_or_block(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, end: ListEnd) -> CommandResult {
     let keys = 1..args.len() - 1;
     let timeout_ms = timeout::parse_seconds_timeout_ms(args, keys.end, ctx.now_ms())?;
+
     for index in keys.clone() {
         let key = ctx.key(args, index);
         if !ctx.ks.has_collection::<List>(&key)? || ctx.must_yield_to_earlier_waiters(&key) {
             continue;
         }
+
         ctx.reply.array(2);
         ctx.reply.bulk(key.bytes);
         pop_one(ctx, &key, end)?;
         record_pop_effect(ctx, &key, end, 1);
         return Ok(());
     }
+
     ctx.block(keys.map(|index| args.get(index).into()).collect(), timeout_ms, TimeoutReply::NullArray);
     Ok(())
 }

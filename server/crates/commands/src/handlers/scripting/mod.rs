@@ -117,6 +117,7 @@ fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if subcommand.flags.contains(Flags::WRITE) {
         ctx.node.check_may_change_catalog()?;
     }
+
     match subcommand.name {
         "load" => return function_load(ctx, args),
         "restore" => return function_restore(ctx, args),
@@ -135,6 +136,7 @@ fn function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
                 return Err(wrong_arguments_error("flush"));
             }
             check_flush_option(args, CommandError::err("FUNCTION FLUSH only supports SYNC|ASYNC option"))?;
+
             known.flush();
             ctx.node.cluster.catalog.record_code_flush(Library);
             engine::invalidate_engines(&ctx.node.scripts, Kind::Function);
@@ -202,6 +204,7 @@ fn function_load(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             return Err(CommandError::err(format_args!("Unknown option given: {option}")));
         }
     }
+
     for name in load_libraries(ctx.node, &[args.get(last)], None, last > 2)? {
         ctx.reply.bulk(name.as_bytes());
         ctx.node.cluster.catalog.record_code_change((Library, name), Some(args.get(last)));
@@ -215,6 +218,7 @@ fn function_restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(wrong_arguments_error("restore"));
     }
     check_memory(ctx)?;
+
     let policies =
         [("append", RestorePolicy::Append), ("replace", RestorePolicy::Replace), ("flush", RestorePolicy::Flush)];
     let policy = match args.len() {
@@ -224,12 +228,14 @@ fn function_restore(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let policy = policy.ok_or_else(|| {
         CommandError::err("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
     })?;
+
     let texts = libraries::restore(args.get(2)).map_err(|error| match error {
         RestoreError::Format => CommandError::err("given type is not a function"),
         error => error.into(),
     })?;
     let texts: Vec<&[u8]> = texts.iter().map(Vec::as_slice).collect();
     let names = load_libraries(ctx.node, &texts, Some(policy), false)?;
+
     let catalog = &ctx.node.cluster.catalog;
     if policy == RestorePolicy::Flush {
         catalog.record_code_flush(Library);
@@ -259,9 +265,11 @@ fn function_list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         index += 1;
     }
+
     let all = ctx.node.scripts.libraries.all();
     let is_listed = |name: &str| pattern.is_none_or(|pattern| glob::matches(pattern, name.as_bytes(), true));
     let listed: Vec<_> = all.libraries().filter(|library| is_listed(&library.name)).collect();
+
     let reply = &mut ctx.reply;
     reply.array(listed.len());
     for library in listed {
@@ -282,6 +290,7 @@ fn function_list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             reply.set(function.flags.names().count());
             function.flags.names().for_each(|name| reply.simple(name));
         }
+
         if with_code {
             reply.bulk(b"library_code");
             reply.bulk(&library.text);
@@ -299,6 +308,7 @@ fn function_stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     {
         return Err(overdue.kind.busy_error());
     }
+
     let reply = &mut ctx.reply;
     reply.map(2);
     reply.bulk(b"running_script");
@@ -316,6 +326,7 @@ fn function_stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         }
         None => reply.null(),
     }
+
     let all = scripts.libraries.all();
     reply.bulk(b"engines");
     reply.map(1);

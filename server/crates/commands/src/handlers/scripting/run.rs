@@ -123,12 +123,14 @@ struct ScriptRun<'r, 'c, 's> {
 pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: EvalVariant) -> CommandResult {
     show_to_monitors(ctx, args);
     let numkeys = parse_numkeys(args, CommandError::NotInteger)?;
+
     let scripts = &ctx.node.scripts;
     with_engine(scripts, Kind::Script, |engine| {
         let script = match call.is_by_digest {
             true => find_script_by_digest(engine, &scripts.texts, args.get(1))?,
             false => get_or_compile(ctx, engine, args.get(1))?,
         };
+
         scripts.texts.note_use(&script);
         if call.is_by_digest && scripts.texts.should_share_after_evalsha(&script) {
             ctx.node
@@ -136,6 +138,7 @@ pub(crate) fn eval(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, call: EvalVariant) ->
                 .catalog
                 .record_code_change((catalog::Kind::Script, script.hex_digest()), Some(&script.text));
         }
+
         let function = engine.get_or_compile(&script).map_err(CommandError::err)?;
         let name = || script.hex_digest();
         let callee = CalledScript {
@@ -157,6 +160,7 @@ pub(crate) fn call_function(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reads_only: 
     };
     let numkeys = parse_numkeys(args, CommandError::coded("ERR Bad number of keys provided"))?;
     let info = &library.functions[place];
+
     with_engine(&ctx.node.scripts, Kind::Function, |engine| {
         let key = info.name.to_ascii_lowercase();
         let function = engine.get_or_load_function(&library, &key).map_err(CommandError::err)?;
@@ -244,6 +248,7 @@ pub fn load_libraries(
         }
         libraries
     })??;
+
     let names = libraries.iter().map(|library| library.name.to_string()).collect();
     let known = &node.scripts.libraries;
     match policy {
@@ -306,6 +311,7 @@ impl CalledScript<'_> {
         if self.flags.contains(ScriptFlags::NO_CLUSTER) && !ctx.node.cluster.routing.is_alone() {
             return Err(CommandError::err("Can not run script on cluster, 'no-cluster' flag is set."));
         }
+
         let writes = !self.flags.contains(ScriptFlags::NO_WRITES);
         if writes && self.reads_only {
             return Err(CommandError::err("Can not execute a script with write flag using *_ro command."));
@@ -332,10 +338,12 @@ fn run_script(
         callee.note_cluster_obstacle(ctx, args, ObstacleCause::NeedsOneNode);
     }
     callee.check_flags(ctx)?;
+
     let database = ctx.ks.database();
     let keys = || (3..3 + numkeys).map(|index| database.slot_of(args.get(index))).chain(database.whole_slot());
     let mut declared: SmallVec<[_; 8]> = keys().map(|slot| usize::from(slot) % SHARDS).collect();
     declared.sort_unstable();
+
     // A transaction that began before the last other member left has locked only the declared keys.
     let is_clustered =
         !ctx.node.cluster.routing.is_alone() || ctx.waiting.is_in_transaction_or_script() && !ctx.ks.holds_all();
@@ -346,6 +354,7 @@ fn run_script(
         }
         lock_all_shards(ctx)?;
     }
+
     let db = ctx.session.db;
     let reply_from = ctx.reply.len();
     let mut run = ScriptRun {
@@ -372,6 +381,7 @@ fn run_script(
         time: None,
         ctx,
     };
+
     let was_transaction = run.ctx.ks.begin_effect_group();
     let work = || engine.run(callee.kind, function, args, numkeys);
     let mut outcome = with_host_installed(&mut run, work);
@@ -383,10 +393,12 @@ fn run_script(
             outcome = with_host_installed(&mut run, work);
         }
     }
+
     restore_selected_db(run.ctx, db);
     let failure = run.write_outcome(engine, outcome);
     run.ctx.ks.end_effect_group(was_transaction);
     run.finish(callee.reach);
+
     if let Some(cause) = run.obstacle {
         callee.note_cluster_obstacle(ctx, args, cause);
     }
@@ -429,6 +441,7 @@ impl ScriptRun<'_, '_, '_> {
         if let Some(stop) = self.stop {
             return Some((self.stop_error_text(stop), false));
         }
+
         match outcome {
             ScriptOutcome::Returned(Value::Table(table)) if let Some(error) = engine.names.read_error_table(&table) => {
                 Some(error)
@@ -461,6 +474,7 @@ impl ScriptRun<'_, '_, '_> {
         let written = writer.write(value, 0);
         let written = if reply.is_truncated() { Err(ResultWriteError::TooLarge) } else { written };
         *self.ctx.reply.buf() = out;
+
         let text = match (written, self.stop) {
             (Ok(()), _) => return None,
             (_, Some(stop)) => return Some((self.stop_error_text(stop), false)),
@@ -511,6 +525,7 @@ impl ScriptRun<'_, '_, '_> {
         let Some((index, command)) = index.and_then(|index| Some((index, registry::by_index(index)?))) else {
             return Err((None, refused_call_error("ERR Unknown command called from script")));
         };
+
         let spec = command.spec;
         let named = subcommand_or_own_spec(spec, args);
         let counted = rondache_request::table::counter_index_of(index, spec, args);
@@ -521,6 +536,7 @@ impl ScriptRun<'_, '_, '_> {
         if !spec.accepts_arg_count(args.len()) || !named.accepts_arg_count(args.len()) {
             return refused("ERR Wrong number of args calling command from script");
         }
+
         let flags = spec.flags | named.flags;
         if flags.contains(Flags::NOSCRIPT) && !self.ctx.node.scripts.allows_all_commands() {
             return refused("ERR This Redis command is not allowed from script");
@@ -528,10 +544,12 @@ impl ScriptRun<'_, '_, '_> {
         if let Some(user) = &self.user {
             self.check_access(user, command, args).map_err(|error| (Some(counted), error))?;
         }
+
         let writes = flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE);
         if self.reads_only && writes {
             return refused("ERR Write commands are not allowed from read-only scripts.");
         }
+
         let is_full = || {
             self.ctx.node.memory.is_exhausted()
                 || self.ctx.node.memory.has_replica_out_of_memory()
@@ -541,6 +559,7 @@ impl ScriptRun<'_, '_, '_> {
             return Err((Some(counted), CommandError::OutOfMemory));
         }
         self.ctx.node.check_transaction_memory(self.ctx.ks, flags).map_err(|error| (Some(counted), error))?;
+
         let hashed = self.lock_command_keys(spec, named, args).map_err(|error| (Some(counted), error))?;
         let settings = self.ctx.settings;
         let db = self.ctx.session.db;
@@ -553,9 +572,11 @@ impl ScriptRun<'_, '_, '_> {
                 Err(error) => return Err((Some(counted), error)),
             }
         }
+
         if named.flags.contains(Flags::AUDITED) {
             crate::handlers::acl::write_to_audit_log(self.ctx.node, self.ctx.session, index, args);
         }
+
         self.has_called = true;
         if writes && !self.has_written {
             self.has_written = true;
@@ -591,12 +612,14 @@ impl ScriptRun<'_, '_, '_> {
         if named.group == Group::PubSub {
             return Ok(HashedKeys::default());
         }
+
         if named.single_key {
             let index = named.first_key as usize;
             let key = self.ctx.node.store.key(self.ctx.session.db, args.get(index));
             self.ensure_slot_locked(key.slot)?;
             return Ok(HashedKeys { first: Some(HashedKey { index, hash: key.hash, slot: key.slot }), all: &[] });
         }
+
         let mut outcome = Ok(());
         for_each_slot(db, spec, args, |slot| {
             if outcome.is_ok() {
@@ -613,6 +636,7 @@ impl ScriptRun<'_, '_, '_> {
         } else if self.slot != Some(slot) {
             self.obstacle.get_or_insert(ObstacleCause::UnnamedKeys);
         }
+
         if self.is_clustered {
             let refusal = match self.slot {
                 Some(held) if held == slot => return Ok(()),
@@ -621,9 +645,11 @@ impl ScriptRun<'_, '_, '_> {
             };
             return Err(self.ctx.node.explain_refusal(refusal, &Call::of_script(self.args)));
         }
+
         if self.declared.binary_search(&shard).is_ok() {
             return Ok(());
         }
+
         self.used_undeclared_keys = true;
         if self.ctx.ks.holds(shard) {
             return Ok(());
@@ -659,6 +685,7 @@ impl ScriptRun<'_, '_, '_> {
             self.stop = Some(StopReason::RestartWithAllShards);
             return Err(refused_call_error("ERR the script begins again"));
         }
+
         let deadline = Instant::now() + UNDECLARED_SHARD_WAIT;
         match shards.all(|shard| self.ctx.ks.try_hold_extra_shard(shard, deadline)) {
             true => Ok(()),
@@ -726,6 +753,7 @@ impl Host for ScriptRun<'_, '_, '_> {
                 }
             },
         };
+
         if let Err(error) = outcome {
             reply.clear();
             ReplyWriter::new(reply, RespVersion::V2).error(error.to_string());
@@ -744,6 +772,7 @@ impl Host for ScriptRun<'_, '_, '_> {
             self.stop = Some(StopReason::Shutdown);
             return ScriptControl::Stop;
         }
+
         let node = self.ctx.node;
         let ran = self.began.elapsed();
         let mut threshold_ms = self.ctx.settings.busy_reply_ms;
@@ -755,11 +784,13 @@ impl Host for ScriptRun<'_, '_, '_> {
             // Report the script as busy before remote requests time out, so that other nodes can reply `BUSY`.
             threshold_ms = threshold_ms.min(deadline_ms - deadline_ms / 10);
         }
+
         let is_overdue = ran >= Duration::from_millis(threshold_ms);
         if is_overdue && self.register_as_overdue().is_killed.load(Relaxed) {
             self.stop = Some(StopReason::Killed);
             return ScriptControl::Stop;
         }
+
         if ran > self.served_at + SERVE_OTHER_CLIENTS_INTERVAL {
             if !(is_overdue && self.has_written) {
                 node.progress.note_killable_script();
@@ -793,6 +824,7 @@ impl ScriptRun<'_, '_, '_> {
             reply.extend_from_slice(time);
             return Ok(());
         }
+
         let limit = CallReplyLimit { memory: &self.ctx.node.memory, len_max };
         let may_remove = command.may_return_removed_data();
         let allowed = if may_remove { len_max } else { len_max.min(SMALL_BUFFER_BYTES_MAX) };
@@ -822,6 +854,7 @@ impl ScriptRun<'_, '_, '_> {
                 has_written: self.has_written.into(),
                 is_killed: false.into(),
             });
+
             tracing::warn!(
                 script = overdue.name,
                 "a script runs for longer than busy-reply-threshold; SCRIPT KILL or FUNCTION KILL ends it"

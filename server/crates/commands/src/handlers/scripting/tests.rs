@@ -227,6 +227,7 @@ fn patterns_match_as_in_lua() {
     ] {
         assert_eq!(eval(&format!("return tostring(({script}))")), format!("${}|{reply}|", reply.len()), "{script}");
     }
+
     assert!(eval("return ('a'):match('(')").contains("unfinished capture"));
     assert!(eval("return ('a'):match('[a')").contains("malformed pattern (missing \\']\\')"));
     assert!(eval("return ('a'):match('%')").contains("malformed pattern (ends with \\'%\\')"));

@@ -94,6 +94,7 @@ fn write_command_info(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &
     if !reply.has_room_for(0) {
         return;
     }
+
     reply.array(COMMAND_INFO_FIELD_COUNT);
     reply.bulk(full_name(parent, spec).as_bytes());
     reply.integer(i64::from(spec.arity));
@@ -102,14 +103,17 @@ fn write_command_info(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &
     reply.integer(i64::from(spec.legacy_keys.last));
     reply.integer(i64::from(spec.legacy_keys.step));
     write_name_set(reply, spec.acl.reply_names().map(|name| format!("@{name}")));
+
     reply.set(spec.tips.len());
     for tip in spec.tips {
         reply.bulk(tip.as_bytes());
     }
+
     reply.set(spec.keys.len());
     for keys in spec.keys {
         write_key_spec(reply, keys);
     }
+
     reply.array(spec.subcommands.len());
     for subcommand in spec.subcommands {
         write_command_info(reply, Some(spec.name), subcommand);
@@ -131,6 +135,7 @@ fn write_key_spec(reply: &mut ReplyWriter<'_>, keys: &KeySpec) {
     reply.map(3);
     reply.bulk(b"flags");
     write_name_set(reply, keys.access.reply_names());
+
     reply.bulk(b"begin_search");
     match keys.begin {
         BeginSearch::Index(index) => {
@@ -145,6 +150,7 @@ fn write_key_spec(reply: &mut ReplyWriter<'_>, keys: &KeySpec) {
         }
         BeginSearch::Unknown => write_key_search_step(reply, "unknown", &[]),
     }
+
     reply.bulk(b"find_keys");
     match keys.find {
         FindKeys::Range { last, step, limit } => {
@@ -183,6 +189,7 @@ fn docs(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
             count += 1;
         }
     }
+
     // Ignore unknown names, as Redis does.
     for (parent, spec) in args.from(2).filter_map(by_full_name) {
         write_command_docs(&mut ctx.reply, parent, spec);
@@ -195,17 +202,20 @@ fn write_command_docs(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &
     if !reply.has_room_for(0) {
         return;
     }
+
     reply.bulk(full_name(parent, spec).as_bytes());
     let mut texts = vec![("summary", spec.summary), ("since", spec.since), ("group", spec.group.name())];
     if !spec.complexity.is_empty() {
         texts.push(("complexity", spec.complexity));
     }
+
     let pairs = texts.len() + spec.deprecated.map_or(0, |_| 3) + usize::from(!spec.subcommands.is_empty());
     reply.map(pairs + usize::from(!spec.syntax.is_empty()));
     for (name, text) in texts {
         reply.bulk(name.as_bytes());
         reply.bulk(text.as_bytes());
     }
+
     if let Some(deprecated) = spec.deprecated {
         reply.bulk(b"doc_flags");
         write_name_set(reply, ["deprecated"].into_iter());
@@ -214,6 +224,7 @@ fn write_command_docs(reply: &mut ReplyWriter<'_>, parent: Option<&str>, spec: &
             reply.bulk(text.as_bytes());
         }
     }
+
     if !spec.syntax.is_empty() {
         write_argument_docs(reply, spec, &spec.arguments(), &mut 0);
     }
@@ -238,6 +249,7 @@ fn write_argument_docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, argument
         let mut texts = vec![("name", name.as_str()), ("type", type_name)];
         texts.extend((!is_group).then_some(("display_text", name.as_str())));
         texts.extend(argument.token.map(|token| ("token", token)));
+
         let flags = [
             ("optional", argument.is_optional),
             ("multiple", argument.is_multiple),
@@ -245,11 +257,13 @@ fn write_argument_docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, argument
         ];
         let flags: Vec<_> = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
         let is_key = type_name == "key" && spec.has_keys();
+
         reply.map(texts.len() + usize::from(is_key) + usize::from(!flags.is_empty()) + usize::from(is_group));
         for (field, text) in texts {
             reply.bulk(field.as_bytes());
             reply.bulk(text.as_bytes());
         }
+
         if is_key {
             // The n-th key argument normally has the n-th key spec. SORT has an extra spec for its patterns before that
             // of `destination`. So a `destination` that follows another key gets the last spec.
@@ -258,6 +272,7 @@ fn write_argument_docs(reply: &mut ReplyWriter<'_>, spec: &CommandSpec, argument
             reply.count(if name == "destination" && *keys > 0 { last } else { last.min(*keys) });
             *keys += 1;
         }
+
         if !flags.is_empty() {
             reply.bulk(b"flags");
             write_name_set(reply, flags.into_iter());
@@ -302,6 +317,7 @@ fn examined_command_keys(args: &Args<'_>) -> Result<Vec<KeyArgument>, CommandErr
     if !spec.accepts_arg_count(argc) {
         return Err(CommandError::err("Invalid number of arguments specified for command"));
     }
+
     let found = keys_of(spec, argc, |index| args.get(EXAMINED_COMMAND_INDEX + index)).unwrap_or_default();
     if found.is_empty() && !spec.flags.contains(Flags::NO_MANDATORY_KEYS) {
         return Err(CommandError::err("Invalid arguments specified for command"));
@@ -330,6 +346,7 @@ fn list(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         5 if args.is(3, "pattern") => &|name, _| glob::matches(wanted, name.as_bytes(), true),
         _ => return Err(CommandError::Syntax),
     };
+
     let open = ctx.reply.begin_aggregate();
     let mut count = 0;
     for spec in command::all() {

@@ -45,6 +45,7 @@ pub(super) fn commandlog(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         b"large-reply" => Ok(&logs.large_replies),
         _ => Err(CommandError::coded("ERR type should be one of the following: slow, large-request, large-reply")),
     };
+
     match resolve_subcommand(ctx.spec, args)?.name {
         "get" => reply_newest(ctx, log?, parse_entry_count(args)?),
         "len" => ctx.reply.count(log?.len()),

@@ -67,11 +67,13 @@ fn get(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         .filter(|(name, _)| matches(name))
         .map(|(name, parameter)| (name, parameter.get(&settings)))
         .collect();
+
     // Add `cluster-enabled`, which is not a stored setting: it depends on the port that the client uses.
     if matches("cluster-enabled") {
         found.push(("cluster-enabled", if ctx.session.caller.is_redirected() { "yes" } else { "no" }.to_owned()));
     }
     found.sort_unstable();
+
     ctx.reply.map(found.len());
     for (name, value) in found {
         ctx.reply.bulk(name.as_bytes());
@@ -84,6 +86,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
+
     let changes = parse_changes(args)?;
     if let Some((parameter, ..)) = changes.iter().find(|(parameter, ..)| parameter.since > ctx.settings.cluster.version)
     {
@@ -92,11 +95,13 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             &format!("it needs cluster version {}; see 'rondache status'", parameter.since),
         ));
     }
+
     // Check that cluster-wide settings may change now, which can need a quorum. Exempt `partition-policy`, or nodes
     // that have lost their quorum for good could not recover.
     if changes.iter().any(|(parameter, ..)| parameter.is_in_catalog() && parameter.name != "partition-policy") {
         ctx.node.check_may_change_catalog()?;
     }
+
     let tls = load_tls(ctx, &changes)?;
     let users = ctx.node.settings.update(|settings| {
         let before = settings.users.clone();
@@ -106,6 +111,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             .cluster
             .check_secret_change_from(&cluster)
             .map_err(|refusal| set_failed_error("cluster-secret", refusal))?;
+
         // Refuse settings that would lock out the other members. Without a cluster secret, a node accepts members only
         // while clients have full access without a login. Setting a password ends that open access, so the error names
         // `requirepass`.
@@ -114,9 +120,11 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             .map_err(|refusal| set_failed_error("requirepass", &refusal.to_string()))?;
         Ok::<_, CommandError>(before)
     })?;
+
     if tls.is_some() {
         ctx.node.tls.set(tls);
     }
+
     for (parameter, _, value) in &changes {
         let value = if parameter.is_secret { "(redacted)" } else { value.as_ref() };
         tracing::info!(parameter = parameter.name, value, "a setting was changed");
@@ -128,6 +136,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             logging::warn_of_ignored_settings(&[parameter.name]);
         }
     }
+
     ctx.node.propagate_user_changes(ctx.session, &users);
     share_changes_with_cluster(ctx, &changes);
     if !ctx.waiting.is_in_transaction_or_script() {
@@ -136,6 +145,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         // The transaction's shards are locked, so the change cannot be applied here. The control thread applies it.
         ctx.node.notify_settings_changed();
     }
+
     ctx.reply.ok();
     Ok(())
 }
@@ -183,6 +193,7 @@ fn apply_changes(settings: &mut Settings, changes: &[ParameterChange<'_>]) -> Co
         if parameter.is_fixed && (parameter.is_hidden || is_other_file()) {
             return Err(set_failed_error(name, "can't set immutable config"));
         }
+
         let before = parameter.is_fixed.then(|| parameter.get(settings));
         parameter.set(settings, value).map_err(|refusal| set_failed_error(name, &refusal))?;
         // Setting a fixed parameter to its present value is allowed, so that a saved CONFIG GET * can be restored.
@@ -217,10 +228,12 @@ fn rewrite(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     /// Lets only one CONFIG REWRITE run at a time, because all use the same temporary file.
     static REWRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _alone = REWRITING.lock();
+
     let settings = ctx.node.settings.load();
     let Some(path) = &settings.file else {
         return Err(CommandError::err("The server is running without a config file"));
     };
+
     rewrite::rewrite(path, &settings).map_err(|error| {
         tracing::warn!(path = %path.display(), %error, "could not rewrite the configuration file");
         CommandError::err(format_args!("Rewriting config file: {error}"))

@@ -51,6 +51,7 @@ pub(crate) fn check_allowed(settings: &Settings, client: &Client) -> CommandResu
 /// `DEBUG subcommand [argument …]`
 pub(super) fn debug(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     check_allowed(ctx.settings, &ctx.session.client)?;
+
     let name = args.get(1).to_ascii_lowercase();
     match (name.as_slice(), args.len()) {
         (b"help", 2) => reply_help(ctx, args),
@@ -151,6 +152,7 @@ fn populate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if size.is_some_and(|size| size > ctx.settings.bulk_len_max) {
         return Err(CommandError::err("string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
+
     for index in 0..count {
         let mut digits = itoa::Buffer::new();
         let index = digits.format(index).as_bytes();
@@ -160,6 +162,7 @@ fn populate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         if ctx.ks.exists(&key) {
             continue;
         }
+
         let mut value = [b"value:", index].concat();
         if let Some(size) = size {
             value.resize(size, 0);
@@ -167,6 +170,7 @@ fn populate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.ks.put_string(&key, &value, Ttl::Clear);
         ctx.ks.notify_change(&key, EventClass::STRING, "set");
     }
+
     ctx.reply.ok();
     Ok(())
 }
@@ -176,11 +180,13 @@ fn object(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.ks.key(args.get(2));
     ensure_key_locked(ctx, &key);
     let entry = ctx.ks.peek_including_expired(&key).ok_or(CommandError::NoSuchKey)?;
+
     let now_ms = ctx.ks.now_ms();
     let payload_len = rdb::dump(entry.value(), now_ms).map_or(0, |payload| payload.len());
     let access = entry.access_clock();
     let idle_s = ((now_ms / 1000) as u32 & ACCESS_MAX).wrapping_sub(access) & ACCESS_MAX;
     let frequency = lfu::decayed_count(access, (now_ms / 60_000) as u32, ctx.settings.lfu_decay_minutes);
+
     let text = format!(
         "Value at:0x0 refcount:1 encoding:{} serializedlength:{} lru:{access} lru_seconds_idle:{idle_s} \
          lfu_freq:{frequency} lfu_access_time_minutes:{}",

@@ -73,6 +73,7 @@ pub fn merge_partial_results(parts: &[&[u8]], reply: &mut ReplyWriter<'_>) {
             *sum = sum.saturating_add(rate);
         }
     }
+
     let mut rates = Vec::from_iter(sums);
     rates.sort_by_key(|(_, rate)| Reverse(*rate));
     rates.truncate(top_k as usize);

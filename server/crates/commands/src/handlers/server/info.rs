@@ -97,16 +97,19 @@ fn server_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let hz = parameters::lookup("hz").map(|parameter| parameter.get(&settings)).unwrap_or_default();
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let config_file = settings.file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
+
     report.field("redis_version", REDIS_VERSION);
     report.field("server_name", "rondache");
     report.field("rondache_version", env!("CARGO_PKG_VERSION"));
     report.field("redis_git_sha1", "00000000");
     report.field("redis_git_dirty", 0);
     report.field("redis_build_id", 0);
+
     // Clients at the main port need no cluster support. Those at the redirect port do.
     let mode = if ctx.session.caller.is_redirected() { "cluster" } else { "standalone" };
     report.field("redis_mode", mode);
     report.field("server_mode", mode);
+
     report.field("os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     report.field("arch_bits", usize::BITS);
     report.field("monotonic_clock", "POSIX clock_gettime");
@@ -115,6 +118,7 @@ fn server_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("process_supervised", "no");
     report.field("run_id", &ctx.node.run_id);
     report.field("tcp_port", settings.main_addrs().first().map_or(0, std::net::SocketAddr::port));
+
     report.field("server_time_usec", now_us);
     report.field("uptime_in_seconds", uptime_s);
     report.field("uptime_in_days", uptime_s / SECONDS_PER_DAY);
@@ -122,6 +126,7 @@ fn server_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("configured_hz", &hz);
     // Redis's LRU clock: seconds in 24 bits.
     report.field("lru_clock", (now_us / 1_000_000) & 0xff_ffff);
+
     report.field("executable", executable);
     report.field("config_file", config_file);
     report.field("io_threads_active", u8::from(settings.threads > 1));
@@ -135,12 +140,14 @@ fn clients_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let watched: usize = all.iter().map(|client| client.facts().watched).sum();
     let waiting = all.iter().map(|client| client.mailbox.waiting_bytes()).max().unwrap_or(0);
     let (blocking_keys, blocking_keys_on_nokey) = ctx.node.blocked.count_keys();
+
     report.field("connected_clients", all.len());
     report.field("cluster_connections", 0);
     report.field("maxclients", ctx.node.settings.load().clients_max);
     let received = all.iter().map(|client| client.query_buffer_bytes()).max();
     report.field("client_recent_max_input_buffer", received.unwrap_or(0));
     report.field("client_recent_max_output_buffer", waiting);
+
     report.field("blocked_clients", ctx.node.blocked_clients());
     report.field("tracking_clients", ctx.node.hub.tracking.client_count());
     report.field("pubsub_clients", all.iter().filter(|client| client.is_subscribed()).count());
@@ -149,6 +156,7 @@ fn clients_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("total_watched_keys", watched);
     report.field("total_blocking_keys", blocking_keys);
     report.field("total_blocking_keys_on_nokey", blocking_keys_on_nokey);
+
     let paused_ms = ctx.node.pause.remaining_ms(ctx.now_ms());
     let actions = if ctx.node.pause.delays_command(false, ctx.now_ms()) { "all" } else { "write" };
     report.field("paused_reason", paused_ms.map_or("none", |_| "client_pause"));
@@ -202,6 +210,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     // Memory of the tables, without keys and values.
     let overhead = ctx.ks.db_sizes().iter().map(|size| size.table_bytes as u64).sum();
     let dataset = figures.used.saturating_sub(overhead);
+
     let mut sized = |name: &str, bytes: u64| {
         report.field(name, bytes);
         report.field(&format!("{name}_human"), human_size(bytes));
@@ -211,6 +220,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     sized("used_memory_peak", figures.peak);
     sized("maxmemory", settings.maxmemory_bytes);
     sized("total_system_memory", os::machine_memory_bytes().unwrap_or(0));
+
     report.field("used_memory_peak_perc", format_args!("{:.2}%", ratio(figures.used, figures.peak) * 100.0));
     report.field("used_memory_startup", ctx.node.startup_bytes());
     report.field("used_memory_overhead", overhead);
@@ -219,6 +229,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("allocator_allocated", figures.allocated);
     report.field("allocator_active", figures.active);
     report.field("allocator_resident", figures.resident);
+
     let scripts = &ctx.node.scripts;
     let (count, bytes) = scripts.texts.count_and_bytes();
     let libraries = scripts.libraries.all();
@@ -231,6 +242,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("used_memory_vm_eval", of_scripts);
     report.field("used_memory_vm_functions", of_functions);
     report.field("used_memory_scripts_eval", bytes);
+
     let library_bytes = libraries.code_bytes();
     report.field("used_memory_functions", library_bytes);
     report.field("used_memory_scripts", bytes + library_bytes);
@@ -238,9 +250,11 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("number_of_cached_scripts", count);
     report.field("number_of_functions", libraries.functions_len());
     report.field("number_of_libraries", libraries.libraries().count());
+
     // Report `noeviction` if there is no `maxmemory`. Symfony and BullMQ check this field before they trust a server.
     let policy = if settings.maxmemory_bytes == 0 { EvictionPolicy::NoEviction } else { settings.maxmemory_policy };
     report.field("maxmemory_policy", policy.name());
+
     report.field("allocator_frag_ratio", format_args!("{:.2}", ratio(figures.active, figures.allocated)));
     report.field("allocator_frag_bytes", figures.active.saturating_sub(figures.allocated));
     report.field("allocator_rss_ratio", format_args!("{:.2}", ratio(figures.resident, figures.active)));
@@ -249,6 +263,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("rss_overhead_bytes", figures.rss as i64 - figures.resident as i64);
     report.field("mem_fragmentation_ratio", format_args!("{:.2}", ratio(figures.rss, figures.used)));
     report.field("mem_fragmentation_bytes", figures.rss as i64 - figures.used as i64);
+
     report.field("mem_not_counted_for_evict", ctx.node.memory.in_flight_bytes());
     report.field("kept_bytes", ctx.node.memory.kept_bytes());
     let waiting: usize = ctx.node.clients.all().iter().map(|client| client.mailbox.waiting_bytes()).sum();
@@ -258,6 +273,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report
         .add_zero_fields("allocator_muzzy mem_replication_backlog mem_aof_buffer mem_overhead_db_hashtable_rehashing");
     report.field("mem_allocator", "jemalloc");
+
     let compaction = &ctx.node.memory.compaction;
     let savings = ctx.node.store.savings();
     report.field("active_defrag_running", u8::from(compaction.is_defragmenting()));
@@ -267,6 +283,7 @@ fn memory_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("compression_ratio", format_args!("{:.2}", ratio(savings.plain_bytes, savings.stored_bytes).max(1.0)));
     report.field("compression_dictionaries", savings.dictionaries);
     report.field("compression_behind", u8::from(ctx.node.memory.is_compression_behind(&ctx.node.store)));
+
     let (pending, freed) = ctx.node.memory.lazy_free_counts();
     report.field("lazyfree_pending_objects", pending);
     report.field("lazyfreed_objects", freed);
@@ -280,6 +297,7 @@ fn stats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let sum = |of: &dyn Fn(&WorkerStats) -> u64| node.stats.sum(of);
     // Add this batch's counts below, because they are not in the worker's counters yet.
     let batch = ctx.ks.counts();
+
     report.field("total_connections_received", node.stats.connections());
     report.field("total_commands_processed", sum(&|worker| worker.executed.get()));
     report.field("instantaneous_ops_per_sec", node.rates.commands.load(Relaxed));
@@ -291,29 +309,35 @@ fn stats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("sync_full", 0);
     report.field("sync_partial_ok", 0);
     report.field("sync_partial_err", 0);
+
     report.field("expired_keys", sum(&|worker| worker.expired.get()) + batch.expired);
     report.field("expired_fields", sum(&|worker| worker.expired_fields.get()) + batch.expired_fields);
     report.field("expire_cycle_cpu_milliseconds", node.housekeeping.busy_us() / 1000);
     let stale_permille = node.housekeeping.stale_permille();
     report.field("expired_stale_perc", format_args!("{:.2}", stale_permille as f64 / 10.0));
     report.field("expired_time_cap_reached_count", node.housekeeping.long_rounds());
+
     report.field("evicted_scripts", node.scripts.texts.evicted());
     report.field("evicted_keys", sum(&|worker| worker.evicted.get()) + batch.evicted);
     report.field("evicted_clients", node.stats.clients_evicted());
+
     report.field("active_defrag_hits", node.memory.compaction.moved_blocks());
     report.field("compaction_cpu_milliseconds", node.memory.compaction.busy_ms());
     report.field("compaction_visited_entries", node.memory.compaction.visited_entries());
     for cause in WaitCause::ALL {
         report.field(&format!("wait_{}_milliseconds", cause.name()), node.wait_time(cause).as_millis());
     }
+
     report.field("ttls_jittered", sum(&|worker| worker.ttls_jittered.get()) + batch.ttls_jittered);
     report.field("merged_reads", sum(&|worker| worker.merged_reads.get()));
     report.field("keyspace_hits", sum(&|worker| worker.hits.get()) + batch.hits);
     report.field("keyspace_misses", sum(&|worker| worker.misses.get()) + batch.misses);
+
     report.field("pubsub_channels", node.hub.channels.len(SubscriptionKind::Channel));
     report.field("pubsub_patterns", node.hub.channels.len(SubscriptionKind::Pattern));
     report.field("pubsub_lost_messages", node.hub.broadcasts.lost_message_count());
     report.field("pubsubshard_channels", node.hub.channels.len(SubscriptionKind::Shard));
+
     report.add_zero_fields(
         "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys \
          active_defrag_misses active_defrag_key_hits active_defrag_key_misses total_active_defrag_time \
@@ -321,9 +345,11 @@ fn stats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
          io_threaded_freed_objects io_threaded_accept_processed io_threaded_poll_processed \
          io_threaded_total_prefetch_batches io_threaded_total_prefetch_entries",
     );
+
     report.field("tracking_total_keys", node.hub.tracking.key_count());
     report.field("tracking_total_items", node.hub.tracking.key_client_pair_count());
     report.field("tracking_total_prefixes", node.hub.tracking.prefix_count());
+
     report.field("unexpected_error_replies", 0);
     report.field("total_error_replies", total_error_replies(ctx));
     report.field("total_reads_processed", sum(&|worker| worker.reads.get()));
@@ -352,6 +378,7 @@ fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
         report.field("loading_loaded_perc", format_args!("{:.2}", loaded as f64 * 100.0 / total.max(1) as f64));
         report.field("loading_eta_seconds", (seconds * total.saturating_sub(loaded) / loaded.max(1)).max(1));
     }
+
     let state = snapshots.state();
     let seconds = |time: Option<std::time::Duration>| time.map_or(-1, |time| time.as_secs() as i64);
     let (keys_saved, keys_total) = if state.is_saving() { snapshots.save_progress() } else { (0, 0) };
@@ -369,6 +396,7 @@ fn persistence_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     report.field("rdb_last_load_keys_loaded", state.loaded_keys);
     report.field("current_save_keys_processed", keys_saved);
     report.field("current_save_keys_total", keys_total);
+
     report.field("aof_last_rewrite_time_sec", -1);
     report.field("aof_current_rewrite_time_sec", -1);
     report.add_zero_fields(
@@ -396,6 +424,7 @@ fn replication_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
         }
         None => report.field("role", "master"),
     }
+
     report.field("connected_slaves", replica_members.len());
     for (index, member) in replica_members.iter().enumerate() {
         let addr = main_port_addr(ctx, member);
@@ -406,6 +435,7 @@ fn replication_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
             addr.port()
         ));
     }
+
     report.field("replicas_waiting_psync", 0);
     report.field("master_failover_state", "no-failover");
     report.field("master_replid", &ctx.node.run_id);
@@ -426,17 +456,20 @@ fn cluster_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     let status = ctx.node.cluster_status();
     let alive = status.members.iter().filter(|member| !member.state.is_gone()).count();
     let moving = &status.rebalancing;
+
     report.field("cluster_enabled", u8::from(ctx.session.caller.is_redirected()));
     report.field("cluster_name", &status.cluster_name);
     report.field("cluster_members", status.known_members().count());
     report.field("cluster_members_alive", alive);
     report.field("cluster_has_majority", u8::from(status.has_majority));
+
     if let Some(me) = status.me() {
         report.field("cluster_slots_owned", me.slots_owned);
         report.field("cluster_slots_copied", me.slots_copied);
     }
     report.field("cluster_slots_moving", moving.slots_moving);
     report.field("cluster_slots_to_move", moving.slots_left);
+
     report.field("cluster_settled", u8::from(status.is_settled));
     report.field("cluster_is_warm", u8::from(status.is_warm));
     report.field("cluster_takeovers_cold", status.takeovers.cold);
@@ -455,6 +488,7 @@ fn cpu_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
     ] {
         report.field(name, format_args!("{seconds:.6}"));
     }
+
     // There is no main thread. Report the busiest worker, which shows best how close the node is to saturation.
     let workers = ctx.node.stats.workers();
     let busy_ns =
@@ -475,6 +509,7 @@ fn commandstats_section(report: &mut InfoText, ctx: &mut Ctx<'_, '_>) {
             rejected += counters.rejected.get();
             failed += counters.failed.get();
         }
+
         if calls == 0 && rejected == 0 && failed == 0 {
             continue;
         }

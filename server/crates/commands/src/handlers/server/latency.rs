@@ -105,6 +105,7 @@ fn doctor(ctx: &mut Ctx<'_, '_>) {
     } else if events.is_empty() {
         text.push_str("Nothing has been slow since the latency monitor was turned on.\n");
     }
+
     for (kind, event) in events {
         let mean_ms = event.sum_ms / event.count.max(1);
         let _ = writeln!(
@@ -115,6 +116,7 @@ fn doctor(ctx: &mut Ctx<'_, '_>) {
             advice_for_event(kind)
         );
     }
+
     ctx.reply.verbatim(*b"txt", text.as_bytes());
 }
 
@@ -139,6 +141,7 @@ fn histogram(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
                 wanted.eq_ignore_ascii_case(name.as_bytes()) || wanted.eq_ignore_ascii_case(family.as_bytes())
             })
     };
+
     let open = ctx.reply.begin_aggregate();
     let mut count = 0;
     for (slot, name) in table::counter_names().filter(|(_, name)| is_wanted(name)) {

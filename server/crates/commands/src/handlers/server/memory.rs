@@ -92,6 +92,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
     let keys: u64 = sizes.iter().map(|size| size.keys as u64).sum();
     let dataset = figures.used.saturating_sub(overhead);
     let waiting: usize = ctx.node.clients.all().iter().map(|client| client.mailbox.waiting_bytes()).sum();
+
     let integers = [
         ("peak.allocated", figures.peak),
         ("total.allocated", figures.used),
@@ -120,6 +121,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ("rss-overhead.ratio", ratio(figures.rss, figures.resident)),
         ("fragmentation", ratio(figures.rss, figures.used)),
     ];
+
     let open = ctx.reply.begin_aggregate();
     for (name, value) in integers.into_iter().chain(ALWAYS_ZERO_FIELDS.map(|name| (name, 0))) {
         ctx.reply.bulk(name.as_bytes());
@@ -129,6 +131,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
         ctx.reply.bulk(name.as_bytes());
         ctx.reply.double(value);
     }
+
     let mut pairs = integers.len() + ALWAYS_ZERO_FIELDS.len() + ratios.len();
     for (db, size) in sizes.iter().enumerate().filter(|(_, size)| size.keys > 0) {
         ctx.reply.bulk(format!("db.{db}").as_bytes());
@@ -146,6 +149,7 @@ fn stats(ctx: &mut Ctx<'_, '_>) {
 fn doctor(ctx: &mut Ctx<'_, '_>) {
     let figures = MemoryUsage::read(ctx.node);
     let settings = ctx.node.settings.load();
+
     let mut text = String::new();
     if figures.used < DOCTOR_BYTES_MIN {
         text.push_str("Too little memory is used to say anything about it.\n");
@@ -171,5 +175,6 @@ fn doctor(ctx: &mut Ctx<'_, '_>) {
             text.push_str("Nothing stands out.\n");
         }
     }
+
     ctx.reply.verbatim(*b"txt", text.as_bytes());
 }

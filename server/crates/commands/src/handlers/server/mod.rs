@@ -82,6 +82,7 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
         2 if args.is(1, "async") => false,
         _ => return Err(CommandError::Syntax),
     };
+
     let mut slots = ctx.slots_requested_by_entry_node().unwrap_or_else(SlotMask::all);
     let flushed = ctx.ks.flush(db, &mut slots);
     let is_whole = db.is_some() && ctx.ks.database().whole_slot().is_some();
@@ -90,6 +91,7 @@ fn flush(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, db: Option<usize>) -> CommandRe
     } else {
         ctx.reply.ok();
     }
+
     // Free a whole database (all keys in one slot) in the background even with SYNC. Its shard is still locked, so
     // freeing it here would block other clients.
     if waits && !is_whole {
@@ -108,10 +110,12 @@ fn swapdb(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if ctx.session.caller.is_redirected() || !ctx.node.cluster.routing.is_alone() {
         return Err(CommandError::err("SWAPDB is not allowed in cluster mode"));
     }
+
     index(1, "ERR invalid first DB index")?;
     index(2, "ERR invalid second DB index")?;
     let first = parse_db_index(args, 1)?;
     let second = parse_db_index(args, 2)?;
+
     ctx.ks.swap_databases(first, second);
     ctx.reply.ok();
     Ok(())

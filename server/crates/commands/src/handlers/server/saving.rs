@@ -25,11 +25,13 @@ pub(super) fn bgsave(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     ctx.node.check_may_save()?;
+
     let snapshots = &ctx.node.snapshots;
     let client = ctx.session.client.id;
     if snapshots.state().is_saving_for_others(client) {
         return Err(CommandError::err("Background save already in progress"));
     }
+
     if ctx.waiting.is_in_transaction_or_script() {
         snapshots.request_save(&mut snapshots.state());
         ctx.reply.simple("Background saving scheduled");
@@ -59,6 +61,7 @@ pub(super) fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     if asks("abort") {
         return Err(CommandError::err("No shutdown in progress."));
     }
+
     // Save before stopping, while a failure such as a full disk can still cancel the shutdown. The node saves again if
     // keys change meanwhile.
     let saves = asks("save") || !asks("nosave") && !ctx.settings.snapshots.points.is_empty();
@@ -68,6 +71,7 @@ pub(super) fn shutdown(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
             return Err(CommandError::err("Errors trying to SHUTDOWN. Check logs."));
         }
     }
+
     ctx.node.snapshots.state().saves_at_end = (saves || asks("nosave")).then_some(saves);
     tracing::info!(client = %ctx.session.client.addr, "shutting down because of SHUTDOWN");
     ctx.session.modes.closes = true;

@@ -45,6 +45,7 @@ fn difference(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
     let mut others: Vec<&Set> = others.iter().flatten().copied().collect();
     let mut result = Set::new();
     let mut digits = itoa::Buffer::new();
+
     let lookups = first.len().saturating_mul(others.len() + 1) / 2;
     let removals = others.iter().fold(first.len(), |sum, set| sum.saturating_add(set.len()));
     if lookups <= removals {
@@ -55,6 +56,7 @@ fn difference(sets: &[Option<&Set>], limits: &EncodingLimits) -> Set {
         }
         return result;
     }
+
     for item in first.iter() {
         result.add(item.as_bytes(&mut digits), limits);
     }
@@ -139,6 +141,7 @@ pub(super) fn sintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         .filter(|&numkeys| numkeys <= args.len() - 2)
         .map(|numkeys| numkeys + 2)
         .ok_or(CommandError::coded("ERR Number of keys can't be greater than number of args"))?;
+
     let mut limit = 0;
     for at in (keys_end..args.len()).step_by(2) {
         if !args.is(at, "LIMIT") || at + 1 == args.len() {
@@ -146,6 +149,7 @@ pub(super) fn sintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         }
         limit = args.integer_at_least(at + 1, 0, "ERR LIMIT can't be negative")?;
     }
+
     let count_max = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
     let count = intersection(&read_sets(ctx.ks, args, 2..keys_end)?).take(count_max).count();
     ctx.reply.count(count);
@@ -158,6 +162,7 @@ fn store_result(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, result: Set) {
     let key = ctx.key(args, 1);
     let len = result.len();
     let spans_slots = ctx.ks.records_effects() && args.from(2).any(|bytes| ctx.ks.key(bytes).slot != key.slot);
+
     if len == 0 {
         if ctx.ks.remove(&key) {
             ctx.notify_changed(&key, EventClass::GENERIC, "del");
@@ -170,6 +175,7 @@ fn store_result(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, result: Set) {
         ctx.ks.put_object(&key, Object::Set(result), Ttl::Clear);
         ctx.notify_changed(&key, EventClass::SET, ctx.spec.name);
     }
+
     ctx.reply.count(len);
 }
 

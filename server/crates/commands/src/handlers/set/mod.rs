@@ -69,6 +69,7 @@ fn srem(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         is_empty = set.is_empty();
     }
+
     if removed > 0 {
         ctx.notify_changed(&key, EventClass::SET, "srem");
         if is_empty {
@@ -133,6 +134,7 @@ fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let source = ctx.key(args, 1);
     let destination = ctx.key(args, 2);
     let member = args.get(3);
+
     if !ctx.ks.has_collection::<Set>(&source)? {
         ctx.reply.integer(0);
         return Ok(());
@@ -146,19 +148,23 @@ fn smove(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(WrongType.into());
     }
     ctx.check_kept_memory_for_move(&source, ctx.session.db, destination.bytes, Some(member))?;
+
     if !ctx.ks.collection_mut::<Set>(&source)?.is_some_and(|mut set| set.remove(member)) {
         ctx.reply.integer(0);
         return Ok(());
     }
+
     ctx.notify_changed(&source, EventClass::SET, "srem");
     ctx.ks.remove_if_empty::<Set>(&source);
     if ctx.ks.collection_or_insert::<Set>(&destination)?.add(member, &ctx.settings.encoding) {
         ctx.notify_changed(&destination, EventClass::SET, "sadd");
     }
+
     if source.slot != destination.slot {
         ctx.ks.record_effect(&source, &[b"SREM", source.bytes, member]);
         ctx.ks.record_effect(&destination, &[b"SADD", destination.bytes, member]);
     }
+
     ctx.reply.integer(1);
     Ok(())
 }
@@ -194,10 +200,12 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         ctx.reply.set(0);
         return Ok(());
     };
+
     if count >= set.len() {
         ctx.reply.set(set.len());
         set.iter().for_each(|item| reply_item(&mut ctx.reply, item));
         drop(set);
+
         ctx.ks.remove(key);
         // Replicate SPOP, not DEL. Replicas would record a DEL in their change lists as a change that makes other
         // copies of the key stale. When a partition heals, the other side would then delete its set, too.
@@ -206,6 +214,7 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         ctx.ks.publish_event(key, EventClass::GENERIC, "del");
         return Ok(());
     }
+
     ctx.reply.set(count);
     let mut popped: Vec<ByteStr> = Vec::new();
     for _ in 0..count {
@@ -216,6 +225,7 @@ fn pop_many(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: usize) -> CommandResult
         }
     }
     drop(set);
+
     if wants_effect {
         let words = [&b"SREM"[..], key.bytes];
         let effect: Vec<&[u8]> = words.into_iter().chain(popped.iter().map(ByteStr::as_bytes)).collect();
@@ -247,6 +257,7 @@ fn reply_random_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> Com
         ctx.reply.array(0);
         return Ok(());
     };
+
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 {
         let drawn = set.random_distinct(ctx.rng, wanted);
@@ -254,6 +265,7 @@ fn reply_random_members(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, count: i64) -> Com
         drawn.into_iter().for_each(|item| reply_item(&mut ctx.reply, item));
         return Ok(());
     }
+
     ctx.reply.array(wanted);
     for _ in 0..wanted {
         if let Some(item) = set.random(ctx.rng) {
@@ -274,6 +286,7 @@ fn sscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };
+
     let options = ScanArgs::parse(args, 3, ScannedType::Set)?;
     scan_args::reply_page(&mut ctx.reply, |reply| {
         let mut written = 0;

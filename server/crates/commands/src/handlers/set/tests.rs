@@ -97,6 +97,7 @@ fn scan_returns_every_member_once() {
     for member in 0..300 {
         node.run_flattened(&format!("SADD s m{member}"));
     }
+
     let mut met = Vec::new();
     let mut cursor = "0".to_owned();
     loop {
@@ -108,6 +109,7 @@ fn scan_returns_every_member_once() {
             break;
         }
     }
+
     assert_eq!(met.len(), 300);
     met.sort_unstable();
     met.dedup();

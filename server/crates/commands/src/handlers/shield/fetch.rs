@@ -40,6 +40,7 @@ fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
             at += 1;
             continue;
         }
+
         let option = match args.get(at).to_ascii_uppercase().as_slice() {
             b"WAIT" => &mut fetch.wait_ms,
             b"LEASE" => &mut fetch.lease_ms,
@@ -48,10 +49,12 @@ fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
         if at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
+
         let ms = args.integer_at_least(at + 1, 0, "ERR value is out of range, must be positive")?;
         *option = Some(u32::try_from(ms).unwrap_or(u32::MAX));
         at += 2;
     }
+
     Ok(fetch)
 }
 

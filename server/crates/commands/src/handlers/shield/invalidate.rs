@@ -18,6 +18,7 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     if prefix.is_empty() {
         return Err(CommandError::err("the prefix must not be empty: FLUSHDB deletes all keys"));
     }
+
     // This handler runs once per scan step, so it needs an id to find its progress. The id is the write id if there is
     // one. Otherwise it is the client's id with its count of received bytes, which is the same in every step.
     let client = &ctx.session.client;
@@ -27,10 +28,12 @@ pub(super) fn invalidate(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let mut walk = begun.unwrap_or_else(|| {
         PrefixInvalidation::new(prefix, ctx.slots_requested_by_entry_node().unwrap_or_else(SlotMask::all))
     });
+
     if !ctx.ks.invalidate_prefix_step(&mut walk) {
         ctx.node.suspend_invalidation(id, walk, now_ms);
         return Err(CommandError::Pending);
     }
+
     if ctx.ks.command_context().write_id.is_some() && ctx.ks.database().whole_slot().is_none() {
         ctx.reply.bulk(&[walk.covered_slots().as_bytes(), &walk.deleted_count().to_le_bytes()].concat());
     } else {

@@ -44,6 +44,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
+
     let prefix = args.get(2);
     check_prefix_len(prefix).and_then(|()| check_no_wildcard(prefix)).map_err(CommandError::err)?;
     let mut options = Options::default();
@@ -51,6 +52,7 @@ fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let [name, value] = [at, at + 1].map(|index| String::from_utf8_lossy(args.get(index)));
         set_option(&mut options, &name, &value).map_err(CommandError::err)?;
     }
+
     update_rules(ctx, |rules| {
         let others = rules.iter().map(|rule| (rule.prefix.clone(), rule.options));
         others.chain([(prefix.into(), options)]).collect()
@@ -124,6 +126,7 @@ fn stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) {
             None => ctx.reply.null(),
         };
     }
+
     ctx.reply.map(settings.shield.len());
     for rule in settings.shield.iter() {
         ctx.reply.bulk(&rule.prefix);

@@ -115,12 +115,15 @@ fn value_that_was_loaded_before_a_deletion_lives_for_a_moment_only() {
         run_to_completion(&mut harness, deletion);
         harness.now_ms += 500;
         harness.run("SET page:1 old EX 100");
+
         let life_ms = ttl_ms(&mut harness, "page:1");
         assert_eq!(life_ms, 2000 + 2 * 3000, "{deletion}");
+
         for line in ["EXPIRE page:1 100", "PERSIST page:1", "GETEX page:1 EX 100", "GETEX page:1 PERSIST"] {
             harness.run(line);
             assert_eq!(ttl_ms(&mut harness, "page:1"), life_ms, "{line}");
         }
+
         harness.now_ms += 1999;
         assert_eq!(harness.run("GET page:1"), "$3|old|");
         harness.now_ms += 1;
@@ -201,6 +204,7 @@ fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
     harness.run("GET page:1");
     harness.run("DEL page:1");
     harness.take_effects();
+
     harness.run("SET page:1 old EX 100");
     harness.run("SET page:lock 1 NX EX 100");
     let deadline_ms = NOW_MS + ttl_ms(&mut harness, "page:1") as u64;
@@ -214,11 +218,13 @@ fn replica_has_the_final_deadline_and_knows_what_is_in_doubt() {
             format!("SET page:2 v PXAT {} MARKS 4", NOW_MS + 5000),
         ]
     );
+
     harness.run("GET page:3");
     harness.run("DEL page:3");
     harness.take_effects();
     harness.run("SET page:3 old EX 100");
     harness.replicate_to(&mut replica);
+
     replica.role = rondache_store::keyspace::ExpiryRole::Owner;
     replica.run("EXPIRE page:3 100");
     assert_eq!(ttl_ms(&mut replica, "page:3"), ttl_ms(&mut harness, "page:3"));
@@ -298,6 +304,7 @@ fn rules_are_shown_in_the_words_that_set_them() {
     assert_eq!(harness.run_flattened("SHIELD LIST"), rule);
     assert_eq!(harness.run("SHIELD GET pag"), NIL);
     assert_eq!(harness.run_flattened("CONFIG GET shield-rules"), "shield-rules page: WAIT 1s LOADS 20 JITTER 0");
+
     for line in [
         "SHIELD SET a: EARLY",
         "SHIELD SET a: EARLY x",
@@ -307,6 +314,7 @@ fn rules_are_shown_in_the_words_that_set_them() {
     ] {
         assert!(harness.run(line).starts_with("-ERR "), "{line}");
     }
+
     assert_eq!([harness.run("SHIELD DEL page:"), harness.run("SHIELD DEL page:")], [":1|", ":0|"]);
     assert_eq!(harness.run("SHIELD LIST"), "*0|");
 }
@@ -320,10 +328,12 @@ fn counters_show_what_the_shield_saves() {
     harness.now_ms += 95_000;
     harness.run("GET page:1");
     (0..5).for_each(|_| drop(run_as_new_client(&mut harness, "GET page:1")));
+
     let stats = harness.run_flattened("SHIELD STATS page:");
     for field in ["loads :2", "loads_saved :5", "loading :1", "load_p50_ms :4"] {
         assert!(stats.contains(field), "{field} is not in {stats}");
     }
+
     let info = harness.run("INFO shield");
     assert!(info.contains("shield_loads_saved:5|") && info.contains("shield_rule0:prefix=page:,"), "{info}");
 }
@@ -438,12 +448,15 @@ fn key_that_the_origin_lacks_costs_no_more_time_than_a_load() {
     harness.run("GET page:real");
     harness.now_ms += 5;
     harness.run("SET page:real v");
+
     assert_eq!(
         [harness.run("GET page:absent"), run_as_new_client(&mut harness, "GET page:absent")],
         [NIL, BLOCKED_REPLY]
     );
+
     harness.now_ms += 110;
     assert_eq!([run_as_new_client(&mut harness, "GET page:absent"), harness.run("GET page:2")], [NIL, NIL]);
+
     harness.now_ms += 1000;
     harness.run("DEL page:absent");
     assert_eq!(
@@ -476,6 +489,7 @@ fn stale_value_serves_all_but_one_client_for_each_lease() {
         assert_eq!(harness.eval("return redis.call('GET', KEYS[1])", "1 page:1"), "$3|old|");
         harness.now_ms += 3000;
     }
+
     assert_eq!([harness.run("GET page:1"), run_as_new_client(&mut harness, "GET page:1")], [NIL, NIL]);
     assert_eq!(harness.run("DBSIZE"), ":0|");
 }
@@ -515,14 +529,18 @@ fn invalidate_deletes_the_keys_of_a_prefix_in_steps() {
         ["SADD gone:set a", "SET gon v", "GET page:1"].iter().for_each(|line| drop(harness.run(line)));
         let token = fetch_lease_token(&mut harness, "gone:new");
         let other = fetch_lease_token(&mut harness, "other");
+
         assert_eq!(
             [harness.run("INVALIDATE gone:"), run_to_completion(&mut harness, "INVALIDATE gone:")],
             [PENDING_REPLY, ":3001|"]
         );
+
         assert_eq!(harness.run(&format!("FILL gone:new {token} old")), NIL);
         assert_eq!(harness.run(&format!("FILL other {other} v")), "+OK|");
+
         harness.run("SET page:1 v EX 100");
         assert_eq!(ttl_ms(&mut harness, "page:1"), 100_000, "it has another prefix");
+
         assert_eq!(harness.take_effects().iter().filter(|effect| effect.starts_with("DEL gone:")).count(), 3001);
         assert_eq!(harness.run("DBSIZE"), ":3|");
         assert!(["INVALIDATE gone:*", "INVALIDATE "].iter().all(|line| harness.run(line).starts_with("-ERR ")));
@@ -561,12 +579,14 @@ fn key_exists_for_all_reads_and_deletions_or_for_none() {
         let stale_ms = seed % 2 * 2000;
         let mut nodes =
             [node_with_shield_rule(&format!("EARLY 1s WAIT 0 STALE {stale_ms}ms")), Harness::without_ttl_jitter()];
+
         for _ in 0..100 {
             for (node, ttl_ms) in nodes.iter_mut().zip([5000, 5000 + stale_ms]) {
                 node.now_ms += 100_000;
                 node.run(&format!("SET page:1 v PX {ttl_ms}"));
                 node.now_ms += 3000;
             }
+
             for _ in 0..5 {
                 let pause_ms = random.u64(..2000);
                 let index = random.usize(..EXISTENCE_CHECKS.len());
@@ -575,6 +595,7 @@ fn key_exists_for_all_reads_and_deletions_or_for_none() {
                     let [seen, wanted] = nodes.each_mut().map(|node| run_to_completion(node, line));
                     assert_eq!(seen, wanted, "{line}, seed {seed}");
                 }
+
                 let pause_ms = random.u64(..u64::from(EXISTENCE_SHOWN_GRACE_MS));
                 nodes.iter_mut().for_each(|node| node.now_ms += pause_ms);
                 for (read, may_load) in [("GET page:1", index >= DIRECT_CHECK_COUNT), ("MGET page:1", false)] {
@@ -662,6 +683,7 @@ fn load_that_begins_within_lag_after_a_change_is_in_doubt() {
             harness.run(&format!("FILL page:1 {token} v EX 300"));
         },
     ];
+
     for change in ["DEL page:1", "RELEASE page:1 ALL", "SET page:1 new PX 1", "INVALIDATE page:", "FLUSHDB"] {
         let certain_ms = if change == "FLUSHDB" { 23_000 } else { 20_000 };
         for (load, pause_ms) in loads.into_iter().flat_map(|load| [500, 19_999, certain_ms].map(|ms| (load, ms))) {
@@ -669,6 +691,7 @@ fn load_that_begins_within_lag_after_a_change_is_in_doubt() {
             run_to_completion(&mut harness, change);
             harness.now_ms += pause_ms;
             load(&mut harness);
+
             let wanted_ms = if pause_ms < certain_ms { 9000..=29_000 } else { 320_000..=323_000 };
             let end_ms = pause_ms as i64 + ttl_ms(&mut harness, "page:1");
             assert!(wanted_ms.contains(&end_ms), "{change} {pause_ms}: {end_ms}");
@@ -682,10 +705,12 @@ fn lag_costs_one_load_for_each_lease_and_only_for_changed_keys() {
     run_to_completion(&mut harness, "INVALIDATE page:1");
     ["page:1", "page:2"].iter().for_each(|key| simulate_load(&mut harness, key, 0));
     assert_eq!(ttl_ms(&mut harness, "page:2"), 300_000);
+
     let token = fetch_lease_token(&mut harness, "page:10");
     harness.run(&format!("RELEASE page:10 {token} ABSENT 300"));
     harness.now_ms += 2999;
     assert_eq!([harness.run("GET page:1"), harness.run("FETCH page:10")], ["$1|v|", "*3|$-1|$-1|:1|"]);
+
     harness.now_ms += 1;
     simulate_load(&mut harness, "page:1", 0);
     harness.now_ms += 3000;

@@ -120,6 +120,7 @@ impl Ctx<'_, '_> {
             if self.settings.shield.protecting_rule(self.session.db, key.bytes).is_none() {
                 continue;
             }
+
             let is_missed = has_missed && (self.spec.group == Group::Hash || !self.ks.exists(&key));
             if (is_missed || self.ks.note_existence_shown(&key)) && !self.waiting.is_in_transaction_or_script() {
                 self.require_owner(&key)?;

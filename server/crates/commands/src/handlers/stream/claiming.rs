@@ -27,14 +27,17 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
+
     let min_idle_ms = parse_min_idle_ms(args, "XCLAIM")?;
     let ids: Vec<Id> = args.from(5).map_while(|text| Id::parse(text, 0)).collect();
     let options = ClaimOptions::parse(args, 5 + ids.len(), now_ms)?;
+
     let mut claim = ClaimingConsumer::begin(group, args.get(3), now_ms);
     if options.last_id > claim.group.last_id {
         claim.group.last_id = options.last_id;
         claim.changes += 1;
     }
+
     let open = ctx.reply.begin_aggregate();
     let mut claimed = 0;
     for id in ids {
@@ -43,6 +46,7 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             claim.remove_from_pending(id);
             continue;
         };
+
         let deliveries = match pending {
             Some(pending) if now_ms.saturating_sub(pending.delivered_ms) < min_idle_ms => continue,
             Some(pending) => pending.deliveries,
@@ -50,6 +54,7 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             None => continue,
         };
         let deliveries = options.deliveries.unwrap_or(deliveries.saturating_add(u64::from(!options.only_ids)));
+
         claim.claim_entry(id, options.delivered_ms, deliveries);
         match options.only_ids {
             true => ctx.reply.bulk(id.text().as_bytes()),
@@ -58,6 +63,7 @@ pub(super) fn xclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         claimed += 1;
     }
     ctx.reply.end_array(open, claimed);
+
     let is_new = claim.is_new;
     let changes = claim.changes;
     record_claim_changes(ctx, &key, is_new, changes);
@@ -69,13 +75,16 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let min_idle_ms = parse_min_idle_ms(args, "XAUTOCLAIM")?;
     let start = stream::parse_range_start(args.get(5))?;
     let (count, only_ids) = parse_xautoclaim_options(args)?;
+
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let missing = || no_key_or_group_error(key.bytes, args.get(2), "");
     let stream = ctx.ks.stream_mut(&key)?.ok_or_else(missing)?;
     let (group, log) = stream.group_mut(args.get(2)).ok_or_else(missing)?;
+
     let mut claim = ClaimingConsumer::begin(group, args.get(3), now_ms);
     let found = claim.claim_idle_entries(log, start, count, min_idle_ms, only_ids);
+
     ctx.reply.array(3);
     ctx.reply.bulk(found.next.unwrap_or(Id::MIN).text().as_bytes());
     if only_ids {
@@ -84,6 +93,7 @@ pub(super) fn xautoclaim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         reply_entries(&mut ctx.reply, found.claimed.iter().filter_map(|id| log.get(*id)));
     }
     reply_ids(&mut ctx.reply, &found.removed);
+
     let is_new = claim.is_new;
     let changes = claim.changes;
     record_claim_changes(ctx, &key, is_new, changes);
@@ -157,6 +167,7 @@ impl<'g> ClaimingConsumer<'g> {
             let next = from.and_then(|from| self.group.pending_from(from).next());
             found.next = next.map(|(id, _)| id);
             let Some((id, pending)) = next.filter(|_| attempts > 0 && left > 0) else { return found };
+
             let idle_ms = self.now_ms.saturating_sub(pending.delivered_ms);
             let deliveries = pending.deliveries;
             (attempts, from) = (attempts - 1, id.next());
@@ -186,6 +197,7 @@ struct AutoClaimResult {
 /// The options of XAUTOCLAIM: the largest number of entries, and whether only their ids are returned.
 fn parse_xautoclaim_options(args: &Args<'_>) -> Result<(usize, bool), CommandError> {
     const COUNT_MAX: usize = i64::MAX as usize / size_of::<Id>();
+
     let mut count = 100;
     let mut only_ids = false;
     let mut at = 6;
@@ -202,6 +214,7 @@ fn parse_xautoclaim_options(args: &Args<'_>) -> Result<(usize, bool), CommandErr
         }
         at += 1;
     }
+
     Ok((count, only_ids))
 }
 
@@ -229,6 +242,7 @@ impl ClaimOptions {
         };
         // Replace a future or negative delivery time by now: the client's clock may differ from this node's.
         let past = |ms: i64| u64::try_from(ms).ok().filter(|ms| *ms <= now_ms).unwrap_or(now_ms);
+
         let mut at = from;
         while at < args.len() {
             let has_value = at + 1 < args.len();
@@ -254,6 +268,7 @@ impl ClaimOptions {
             }
             at += 1;
         }
+
         Ok(options)
     }
 }

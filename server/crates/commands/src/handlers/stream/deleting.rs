@@ -87,12 +87,14 @@ fn delete_each_id(
         ids.iter().for_each(|_| ctx.reply.integer(DeleteOutcome::Missing as i64));
         return Ok(());
     };
+
     let pending = |stream: &Stream| stream.groups().map(|(_, group)| group.pending_len()).sum::<usize>();
     let len_before = stream.log.len();
     let pending_before = pending(stream);
     for id in ids {
         ctx.reply.integer(apply(stream, id, mode) as i64);
     }
+
     let has_removed = stream.log.len() < len_before;
     let acknowledged = pending_before - pending(stream);
     ctx.ks.record_silent_changes(&key, acknowledged as u64);
@@ -113,6 +115,7 @@ fn parse_policy_and_ids(args: &Args<'_>, mode_at: usize) -> Result<(GroupRefPoli
     if !args.is(at, "ids") {
         return Err(CommandError::Syntax);
     }
+
     match args.integer(at + 1)? {
         ..=0 => Err(CommandError::err("The IDs argument must be a positive integer")),
         count if usize::try_from(count) != Ok(args.from(at + 2).len()) => Err(CommandError::Syntax),

@@ -36,12 +36,14 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.from(fields_at).map(<[u8]>::len).sum::<usize>() > ENTRY_LEN_MAX {
         return Err(CommandError::err("Elements are too large to be stored"));
     }
+
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     if options.needs_stream && ctx.ks.stream_mut(&key)?.is_none() {
         ctx.reply.null();
         return Ok(());
     }
+
     // It is safe to create the stream before checking the id: a new stream accepts every id, so no error can leave an
     // empty stream behind.
     let log = &mut ctx.ks.stream_or_insert(&key)?.log;
@@ -50,10 +52,12 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     log.append(id, pairs, ctx.settings.encoding.stream_node_limit());
     let trimmed = options.trim.map_or(0, |trim| log.trim(trim));
     let len = log.len();
+
     ctx.notify_changed(&key, EventClass::STREAM, "xadd");
     if trimmed > 0 {
         ctx.ks.publish_event(&key, EventClass::STREAM, "xtrim");
     }
+
     let id = id.text();
     if ctx.ks.records_effects() {
         let mut digits = itoa::Buffer::new();
@@ -65,6 +69,7 @@ pub(super) fn xadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         words.extend(args.from(fields_at));
         ctx.ks.record_effect(&key, &words);
     }
+
     ctx.reply.bulk(id.as_bytes());
     Ok(())
 }
@@ -77,6 +82,7 @@ pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.integer(0);
         return Ok(());
     };
+
     let trimmed = stream.log.trim(trim);
     let len = stream.log.len();
     if trimmed > 0 {
@@ -86,6 +92,7 @@ pub(super) fn xtrim(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         let mut digits = itoa::Buffer::new();
         ctx.ks.record_effect(&key, &[b"XTRIM", key.bytes, b"MAXLEN", b"=", digits.format(len).as_bytes()]);
     }
+
     ctx.reply.count(trimmed);
     Ok(())
 }
@@ -108,6 +115,7 @@ impl AddOrTrimOptions {
         let mut needs_stream = false;
         let mut id = RequestedId::Now;
         let mut at = 2;
+
         while at < args.len() {
             let has_value = at + 1 < args.len();
             if is_xadd && args.get(at) == b"*" {
@@ -137,6 +145,7 @@ impl AddOrTrimOptions {
             }
             at += 1;
         }
+
         if keep.is_none() && limit.is_some_and(|limit| limit > 0) {
             return Err(syntax_error("LIMIT cannot be used without specifying a trimming strategy"));
         }
@@ -146,6 +155,7 @@ impl AddOrTrimOptions {
         if limit.is_some() && !whole_nodes_only {
             return Err(syntax_error("LIMIT cannot be used without the special ~ option"));
         }
+
         let max = match limit {
             None if whole_nodes_only => default_trim_limit(limits),
             None | Some(0) => usize::MAX,
@@ -199,6 +209,7 @@ pub(super) fn xsetid(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             return Err(CommandError::Syntax);
         }
     }
+
     let key = ctx.key(args, 1);
     let log = &mut ctx.ks.stream_mut(&key)?.ok_or(CommandError::NoSuchKey)?.log;
     if last_id < log.max_removed_id {
@@ -210,11 +221,13 @@ pub(super) fn xsetid(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !log.is_empty() && added.is_some_and(|added| added < log.len() as u64) {
         return Err(xsetid_too_small_error("entries_added", "target stream length"));
     }
+
     log.last_id = last_id;
     log.added = added.unwrap_or(log.added);
     if max_removed_id != Id::MIN {
         log.max_removed_id = max_removed_id;
     }
+
     note_metadata_change(ctx, &key, "xsetid");
     ctx.reply.ok();
     Ok(())
@@ -243,6 +256,7 @@ fn reply_range(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, is_reversed: bool) -> Com
         }
         count = stream::parse_count(args, at + 1)?;
     }
+
     let key = ctx.key(args, 1);
     match ctx.ks.read_stream(&key)? {
         None => ctx.reply.raw(shared::EMPTY_ARRAY),

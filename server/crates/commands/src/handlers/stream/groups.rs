@@ -47,6 +47,7 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         );
         return Ok(());
     }
+
     let options = GroupOptions::parse(args, spec.name)?;
     let key = ctx.key(args, 2);
     let name = args.get(3);
@@ -54,6 +55,7 @@ pub(super) fn xgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let Some(stream) = ctx.ks.stream_mut(&key)? else {
         return if options.makes_stream { create(ctx, args, &key, &options) } else { Err(missing_key_error()) };
     };
+
     let last_id = stream.log.last_id;
     match (spec.name, stream.group_mut(name)) {
         ("create", _) => return create(ctx, args, &key, &options),
@@ -103,12 +105,14 @@ fn create(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, key: &Key<'_>, options: &Group
         b"$" => None,
         id => Some(stream::parse_id(id, 0)?),
     };
+
     let is_new = !ctx.ks.exists(key);
     let stream = ctx.ks.stream_or_insert(key)?;
     let group = Group::new(exact.unwrap_or(stream.log.last_id), options.entries_read);
     if !stream.add_group(args.get(3), group) {
         return Err(CommandError::coded("BUSYGROUP Consumer Group name already exists"));
     }
+
     if is_new {
         ctx.ks.signal_modified(key);
     }
@@ -145,6 +149,7 @@ impl GroupOptions {
             }
             at += 1;
         }
+
         Ok(options)
     }
 }
@@ -165,11 +170,13 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
         6..=9 => Some(PendingQuery::parse(args)?),
         _ => return Err(CommandError::Syntax),
     };
+
     let key = ctx.key(args, 1);
     let now_ms = ctx.now_ms();
     let stream = ctx.ks.read_stream(&key)?;
     let group = stream.and_then(|stream| stream.group(args.get(2)));
     let group = group.ok_or_else(|| no_key_or_group_error(key.bytes, args.get(2), ""))?;
+
     let reply = &mut ctx.reply;
     let Some(query) = query else {
         let ends = group.pending_from(Id::MIN).next().map(|(id, _)| id).zip(group.last_pending());
@@ -183,6 +190,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
         };
         reply.bulk(first.text().as_bytes());
         reply.bulk(last.text().as_bytes());
+
         let open = reply.begin_aggregate();
         let mut consumers = 0;
         for consumer in group.consumers().filter(|consumer| consumer.pending_len() > 0) {
@@ -194,6 +202,7 @@ pub(super) fn xpending(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
         reply.end_array(open, consumers);
         return Ok(());
     };
+
     let open = reply.begin_aggregate();
     let mut count = 0;
     query.for_each(group, now_ms, |id, consumer, idle_ms, deliveries| {
@@ -241,6 +250,7 @@ impl<'a> PendingQuery<'a> {
         let all = owner.is_none().then(|| group.pending_from(from).map(|(id, _)| id));
         let own = owner.flatten().map(|owner| owner.pending_from(from));
         let ids = all.into_iter().flatten().chain(own.into_iter().flatten());
+
         let found = ids.take_while(|id| id <= self.ids.end()).filter_map(|id| {
             let pending = group.pending(id)?;
             let idle_ms = now_ms.saturating_sub(pending.delivered_ms);

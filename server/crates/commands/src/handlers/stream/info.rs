@@ -32,9 +32,11 @@ pub(super) fn xinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         );
         return Ok(());
     }
+
     let key = ctx.key(args, 2);
     let now_ms = ctx.now_ms();
     let stream = ctx.ks.read_stream(&key)?.ok_or(CommandError::NoSuchKey)?;
+
     let reply = &mut ctx.reply;
     match spec.name {
         "consumers" => {
@@ -136,11 +138,13 @@ fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: us
     reply.map(9);
     write_common_stream_fields(reply, &stream.log);
     reply_entries(write_field_name(reply, "entries"), stream.log.iter().take(count));
+
     write_field_name(reply, "groups").array(stream.groups().len());
     for (name, group) in stream.groups() {
         reply.map(7);
         write_field_name(reply, "name").bulk(name);
         describe_group_progress(reply, group, &stream.log);
+
         write_field_name(reply, "pel-count").count(group.pending_len());
         write_field_name(reply, "pending").array(group.pending_len().min(count));
         for (id, pending) in group.pending_from(Id::MIN).take(count) {
@@ -150,6 +154,7 @@ fn describe_stream_fully(reply: &mut ReplyWriter<'_>, stream: &Stream, count: us
             reply.integer(pending.delivered_ms as i64);
             reply.integer(pending.deliveries as i64);
         }
+
         write_field_name(reply, "consumers").array(group.consumers_len());
         for consumer in group.consumers() {
             describe_consumer_fully(reply, group, consumer, count);

@@ -32,6 +32,7 @@ use crate::handlers::{
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]`
 pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let request = ReadRequest::parse(args, false, ctx.now_ms())?;
+
     let mut resolved = Vec::new();
     let open = ctx.reply.begin_aggregate();
     let mut served = 0;
@@ -53,6 +54,7 @@ pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             }
             id => stream::parse_id(id, 0)?,
         };
+
         if let Some((log, from)) = log.zip(after.next())
             && log.last_entry_id().is_some_and(|last| last >= from)
         {
@@ -61,10 +63,12 @@ pub(super) fn xread(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             served += 1;
         }
     }
+
     if served > 0 {
         end_streams_reply(&mut ctx.reply, open, served);
         return Ok(());
     }
+
     let resolved = (!resolved.is_empty()).then(|| {
         let resolved_at =
             |at| Some(resolved[resolved.binary_search_by_key(&at, |(index, _)| *index).ok()?].1.as_bytes());
@@ -90,12 +94,14 @@ pub(super) fn xreadgroup(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
             id => RequestedEntries::Pending(stream::parse_id(id, 0)?),
         });
     }
+
     let open = ctx.reply.begin_aggregate();
     let mut served = 0;
     for (index, wanted) in request.keys.clone().zip(wanted) {
         let key = ctx.key(args, index);
         served += usize::from(request.read_for_group(ctx, &key, args.get(request.id_index_for_key(index)), wanted)?);
     }
+
     match served {
         0 => request.block_or_reply_null(ctx, args, None),
         _ => end_streams_reply(&mut ctx.reply, open, served),
@@ -151,6 +157,7 @@ impl<'a> ReadRequest<'a> {
             no_ack: false,
             keys: 0..0,
         };
+
         let mut has_group = false;
         let mut at = 1;
         while at < args.len() && request.keys.is_empty() {
@@ -178,10 +185,12 @@ impl<'a> ReadRequest<'a> {
             } else {
                 return Err(CommandError::Syntax);
             }
+
             if !is_group && (has_group || request.no_ack) {
                 return Err(xreadgroup_only_error(if has_group { "GROUP" } else { "NOACK" }));
             }
         }
+
         if request.keys.is_empty() {
             return Err(CommandError::Syntax);
         }
@@ -225,11 +234,13 @@ impl<'a> ReadRequest<'a> {
         let now_ms = ctx.now_ms();
         let stream = ctx.ks.stream_mut(key)?;
         let Some((group, log)) = stream.and_then(|stream| stream.group_mut(self.group)) else { return Ok(false) };
+
         let is_served = match wanted {
             RequestedEntries::New => !is_behind_others && log.last_entry_id().is_some_and(|last| last > group.last_id),
             RequestedEntries::Pending(_) => true,
         };
         let (consumer, is_new) = group.find_or_add_consumer(self.consumer, now_ms);
+
         let mut read = GroupReadResult::default();
         if is_served {
             reply_stream_header(&mut ctx.reply, key);
@@ -242,9 +253,11 @@ impl<'a> ReadRequest<'a> {
             };
             ctx.reply.end_array(open, read.entries);
         }
+
         if is_new {
             note_metadata_change(ctx, key, "xgroup-createconsumer");
         }
+
         if read.has_changed {
             ctx.ks.record_silent_changes(key, 1);
             let mut digits = itoa::Buffer::new();
@@ -278,6 +291,7 @@ impl<'a> ReadRequest<'a> {
             }
             entries += 1;
         }
+
         if let Some(consumer) = group.consumer_mut(consumer).filter(|_| !self.no_ack) {
             consumer.active_ms = Some(now_ms);
         }
@@ -296,6 +310,7 @@ impl<'a> ReadRequest<'a> {
     ) -> GroupReadResult {
         let pending = after.next().zip(group.consumer(consumer)).map(|(from, consumer)| consumer.pending_from(from));
         let ids: Vec<Id> = pending.into_iter().flatten().take(self.count).collect();
+
         let mut has_changed = false;
         for id in &ids {
             match log.get(*id) {

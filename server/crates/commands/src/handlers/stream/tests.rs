@@ -97,6 +97,7 @@ fn invalid_arguments_are_refused_with_the_texts_of_valkey() {
     ] {
         assert_eq!(node.run_flattened(line), refusal, "{line}");
     }
+
     assert!(node.run_flattened("XGROUP CREATE none g 0").contains("requires the key to exist"));
     assert_eq!((node.run_flattened("XLEN s"), node.run_flattened("EXISTS none")), (":3".to_owned(), ":0".to_owned()));
     assert_eq!(
@@ -115,9 +116,11 @@ fn entries_of_a_group_stay_pending_until_they_are_acknowledged() {
     assert_eq!(node.run_flattened("XREADGROUP GROUP g d STREAMS s s > >"), "s 3-0 b 3");
     assert_eq!(node.run("XREADGROUP GROUP g d STREAMS s >"), "*-1|");
     assert_eq!(node.run_flattened("XPENDING s g"), ":3 1-1 3-0 c 2 d 1");
+
     node.run_flattened("XDEL s 1-1");
     assert_eq!(node.run("XREADGROUP GROUP g c STREAMS s 0"), "*1|*2|$1|s|*2|*2|$3|1-1|*-1|*2|$3|2-0|*2|$1|a|$1|2|");
     assert_eq!(node.run_flattened("XACK s g 1-1 3-0 9-9"), ":2");
+
     node.now_ms += 10;
     assert_eq!(node.run_flattened("XPENDING s g - + 10"), "2-0 c :10 :2");
     assert_eq!(node.run_flattened("XPENDING s g IDLE 11 - + 10"), "");
@@ -131,14 +134,17 @@ fn claimed_entries_change_their_consumer() {
     node.run_flattened("XREADGROUP GROUP g c STREAMS s >");
     node.run_flattened("XDEL s 2-0");
     node.now_ms += 100;
+
     assert_eq!(node.run_flattened("XCLAIM s g d 200 1-1"), "");
     assert_eq!(node.run_flattened("XCLAIM s g d 100 1-1 2-0 9-9"), "1-1 a 1");
     assert_eq!(node.run_flattened("XPENDING s g - + 10"), "1-1 d :0 :2 3-0 c :100 :1");
     assert_eq!(node.run_flattened("XCLAIM s g d 0 3-0 JUSTID IDLE 7 RETRYCOUNT 9"), "3-0");
     assert_eq!(node.run_flattened("XPENDING s g - + 10 d"), "1-1 d :0 :2 3-0 d :7 :9");
+
     node.run_flattened("XACK s g 1-1");
     assert_eq!(node.run_flattened("XCLAIM s g c 0 1-1"), "");
     assert_eq!(node.run_flattened("XCLAIM s g c 0 1-1 FORCE JUSTID"), "1-1");
+
     assert_eq!(node.run_flattened("XAUTOCLAIM s g e 0 - COUNT 1"), "3-0 1-1 a 1");
     node.run_flattened("XDEL s 3-0");
     assert_eq!(node.run("XAUTOCLAIM s g e 0 2 JUSTID"), "*3|$3|0-0|*0|*1|$3|3-0|");
@@ -158,6 +164,7 @@ fn reader_waits_only_if_it_asks_for_that_and_finds_nothing() {
     let mut node = node_with_stream_and_group();
     assert_eq!(node.run_flattened("XREAD BLOCK 0 STREAMS s 2"), "s 3-0 b 3");
     assert_eq!(node.run_flattened("XREAD BLOCK 0 STREAMS s +"), "s 3-0 b 3");
+
     for waiting in [
         "XREAD BLOCK 0 STREAMS s $",
         "XREAD BLOCK 5 STREAMS none +",
@@ -165,6 +172,7 @@ fn reader_waits_only_if_it_asks_for_that_and_finds_nothing() {
     ] {
         assert_eq!(node.run_flattened(waiting), "(blocked)", "{waiting}");
     }
+
     node.run_flattened("XREADGROUP GROUP g c STREAMS s >");
     assert_eq!(node.run_flattened("XREADGROUP GROUP g c BLOCK 0 STREAMS s >"), "(blocked)");
     assert_eq!(node.run("XREADGROUP GROUP g new BLOCK 0 STREAMS s 0"), "*1|*2|$1|s|*0|");
@@ -186,12 +194,16 @@ fn reading_for_a_group_has_one_effect_per_stream() {
         node.run_flattened(line);
     }
     node.take_effects();
+
     node.run_flattened("XREADGROUP GROUP g c COUNT 2 BLOCK 5 STREAMS s t > >");
     assert_eq!(node.take_effects(), ["XREADGROUP GROUP g c COUNT 2 STREAMS s >", "XGROUP CREATECONSUMER t g c"]);
+
     node.run_flattened("XREADGROUP GROUP g c NOACK STREAMS s >");
     assert_eq!(node.take_effects(), ["XREADGROUP GROUP g c COUNT 1 NOACK STREAMS s >"]);
+
     node.run_flattened("XREADGROUP GROUP g c STREAMS s 1-1");
     assert_eq!(node.take_effects(), ["XREADGROUP GROUP g c COUNT 1 STREAMS s 1-1"]);
+
     node.run_flattened("XREADGROUP GROUP g c STREAMS s 3-0");
     node.run_flattened("XREADGROUP GROUP g c STREAMS s >");
     assert_eq!(node.take_effects(), [""; 0]);
@@ -206,10 +218,12 @@ fn replica_has_the_same_streams_after_any_commands() {
     let harness = || {
         Harness::new(Settings { ttl_jitter_percent: 0, debug_command: DebugCommandAccess::Yes, ..Settings::default() })
     };
+
     for seed in 0..20 {
         let mut node = harness();
         let mut copy = harness();
         let mut rng = fastrand::Rng::with_seed(seed);
+
         for _ in 0..300 {
             for line in [
                 "XADD s * f v",
@@ -223,13 +237,16 @@ fn replica_has_the_same_streams_after_any_commands() {
                     node.run_flattened(line);
                 }
             }
+
             let (name, _) = HANDLERS[rng.usize(..HANDLERS.len())];
             let words: Vec<&str> = (0..rng.usize(2..7)).map(|_| WORDS[rng.usize(..WORDS.len())]).collect();
             node.run_flattened(&format!("{name} {}", words.join(" ")));
+
             node.replicate_to(&mut copy);
             node.now_ms += rng.u64(..3);
             copy.now_ms = node.now_ms;
         }
+
         let digest = node.run_flattened("DEBUG DIGEST-VALUE s g");
         assert_eq!(node.run_flattened("EXISTS s"), ":1");
         assert_eq!(digest, copy.run_flattened("DEBUG DIGEST-VALUE s g"), "seed {seed}");

@@ -50,6 +50,7 @@ fn increment_by(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, increment: i64) -> Comma
         }
         Ok(text.format(sum))
     })?;
+
     ctx.notify_changed(&key, EventClass::STRING, "incrby");
     ctx.reply.integer(sum);
     Ok(())
@@ -71,6 +72,7 @@ pub(super) fn incrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
         sum.write(&mut text);
         Ok(text.as_slice())
     })?;
+
     ctx.keep_first_ttl_exact(&key);
     ctx.notify_changed(&key, EventClass::STRING, "incrbyfloat");
     // Record the result, so that replicas do not depend on equal floating-point arithmetic.
@@ -86,6 +88,7 @@ pub(super) fn incrbyfloat(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResu
 pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let (options, increment) = parse_increx(args)?;
     let expiry = options.expiry(ctx)?;
+
     let key = ctx.key(args, 1);
     let is_float = matches!(increment, Number::Float(_));
     let old = peek_string(ctx.ks, &key)?.map(|old| Number::parse(&old.joined(), is_float)).transpose()?;
@@ -94,6 +97,7 @@ pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         (SetCondition::Absent, Some(_)) | (SetCondition::Present, None) => None,
         _ => old.unwrap_or(zero).checked_add(increment),
     };
+
     if let Some(sum) = sum {
         let text = sum.text();
         ctx.ks.update_string(&key, |_| Ok::<_, CommandError>(&text))?;
@@ -104,6 +108,7 @@ pub(super) fn increx(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ctx.expire_at(&key, deadline_ms);
         }
     }
+
     ctx.reply.array(2);
     match sum.or(old) {
         Some(number) => number.reply(&mut ctx.reply),
@@ -127,6 +132,7 @@ fn parse_increx<'a>(args: &Args<'a>) -> Result<(SetOptions<'a>, Number), Command
             at += 1 + options.parse_option(args.get(at), operand).ok_or(CommandError::Syntax)?;
         }
     }
+
     if !options.has_only_nx_xx_or_ttl() || options.ttl == TtlOption::Keep {
         return Err(CommandError::Syntax);
     }

@@ -39,6 +39,7 @@ impl Options {
             }
             at += 1;
         }
+
         if options.len && options.idx {
             return Err(CommandError::coded("ERR If you want both the length and indexes, please just use IDX."));
         }
@@ -55,12 +56,14 @@ pub(super) fn lcs(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     };
     let a = a.unwrap_or_default();
     let b = b.unwrap_or_default();
+
     let options = Options::parse(args)?;
     let table_bytes_max = ctx.settings.bulk_len_max as u64;
     if options.len {
         ctx.reply.count(lcs::length(&a, &b, table_bytes_max)?);
         return Ok(());
     }
+
     let found = lcs::longest_common_subsequence(&a, &b, table_bytes_max)?;
     drop((a, b));
     if options.idx {
@@ -88,6 +91,7 @@ fn write_matches(ctx: &mut Ctx<'_, '_>, found: &Lcs, options: &Options) {
             reply.count(run.length());
         }
     }
+
     reply.bulk(b"len");
     reply.count(found.bytes.len());
 }

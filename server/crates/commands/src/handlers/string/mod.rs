@@ -141,15 +141,18 @@ fn getex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         TtlChange::Expire(form, ttl) => Some(Expiry::parse_positive(ctx.spec.name, form, ttl, ctx.now_ms())?),
         TtlChange::None | TtlChange::Persist => None,
     };
+
     if expiry.is_some_and(|expiry| ctx.deadline_ms(expiry) <= ctx.now_ms()) {
         reply_old_value(ctx, &key)?;
         ctx.delete_as_expired(&key);
         return Ok(());
     }
+
     let has_value = reply_string(ctx, &key, || true)?;
     if expiry.is_some() && !has_value {
         ctx.ks.record_write_to_absent(&key);
     }
+
     let Some(old_deadline_ms) = ctx.ks.deadline_ms(&key).filter(|_| has_value) else { return Ok(()) };
     if let Some(expiry) = expiry {
         let deadline_ms = ctx.deadline_ms(expiry);
@@ -191,6 +194,7 @@ fn setrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.count(old_len);
         return Ok(());
     }
+
     let end = checked_string_len(ctx.settings, offset, part.len())?;
     if end > old_len {
         ctx.lengthen_string(&key, old_len, end)?;
@@ -198,6 +202,7 @@ fn setrange(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if let Some(target) = ctx.ks.string_bytes_mut(&key)?.and_then(|bytes| bytes.get_mut(offset..end)) {
         target.copy_from_slice(part);
     }
+
     ctx.notify_changed(&key, EventClass::STRING, "setrange");
     ctx.reply.count(end.max(old_len));
     Ok(())
@@ -221,6 +226,7 @@ fn append(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             total
         }
     };
+
     ctx.notify_changed(&key, EventClass::STRING, "append");
     ctx.reply.count(total);
     Ok(())
@@ -276,6 +282,7 @@ fn msetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     let expiry = options.expiry(ctx)?;
+
     for index in (2..options_at).step_by(2) {
         let key = ctx.key(args, index);
         if !condition_holds(ctx, &key, options.condition)? {
@@ -283,6 +290,7 @@ fn msetex(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             return Ok(());
         }
     }
+
     for index in (2..options_at).step_by(2) {
         let key = ctx.key(args, index);
         store_with_options(ctx, &key, args, index + 1, &options, expiry);

@@ -116,6 +116,7 @@ pub(super) fn store_if_protected(
         _ if adds => WriterKind::Adding,
         _ => WriterKind::Client,
     };
+
     // The shield compares the new value with the stored one, to detect a write that changes nothing. Pass `None` for a
     // long value, to skip that comparison.
     let value = args.long_arg_at(index).is_none().then(|| args.get(index));
@@ -137,6 +138,7 @@ pub(crate) fn store_with_shield_ttl(
     put_argument_as_string(ctx, key, args, index, ttl);
     ctx.ks.set_marks(key, marks);
     ctx.notify_changed(key, EventClass::STRING, "set");
+
     let mut deadline = itoa::Buffer::new();
     let mut bits = itoa::Buffer::new();
     let mut effect: Vec<&[u8]> = vec![b"SET", key.bytes, args.get(index)];

@@ -30,11 +30,13 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.ok();
         return Ok(());
     }
+
     let options = SetOptions::parse(args, 3)?;
     if options.marks.is_some() && ctx.ks.command_context().role == ExpiryRole::Owner {
         return Err(CommandError::Syntax);
     }
     let expiry = options.expiry(ctx)?;
+
     if options.get {
         string::reply_old_value(ctx, &key)?;
     }
@@ -44,6 +46,7 @@ pub(super) fn set(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         }
         return Ok(());
     }
+
     store_with_options(ctx, &key, args, 2, &options, expiry);
     if let Some(marks) = options.marks {
         ctx.ks.set_marks(&key, marks);
@@ -193,15 +196,18 @@ pub(super) fn store(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, args: &Args<'_>, index
     if ctx.ks.is_shielding() && protected::store_if_protected(ctx, key, args, index, ttl, adds) {
         return;
     }
+
     put_argument_as_string(ctx, key, args, index, ttl);
     if adds && ctx.named_jitter_percent(key).is_some() {
         // Flag the key as a possible lock, so that a following EXPIRE gets no TTL jitter.
         ctx.ks.set_marks(key, Marks::NEVER_DUE);
     }
+
     ctx.notify_changed(key, EventClass::STRING, "set");
     if let Ttl::At(_) = ttl {
         ctx.ks.publish_event(key, EventClass::GENERIC, "expire");
     }
+
     if !ctx.ks.records_effects() {
         return;
     }
@@ -320,6 +326,7 @@ impl<'a> SetOptions<'a> {
         } else {
             return self.parse_ttl_or_marks_option(option, operand);
         };
+
         if self.condition != SetCondition::None && self.condition != condition {
             return None;
         }
@@ -337,6 +344,7 @@ impl<'a> SetOptions<'a> {
             self.marks = number::parse_i64(operand?).and_then(|bits| Marks::from_bits(bits.try_into().ok()?));
             return self.marks.map(|_| 1);
         }
+
         let form = ExpireForm::from_option_name(option)?;
         match self.ttl {
             TtlOption::Keep => return None,

@@ -33,6 +33,7 @@ fn cluster_info_fields(status: &ClusterStatus, gossip: &GossipStats) -> Vec<(&'s
     let state = if served == u32::from(SLOTS) && !status.is_searching_for_cluster() { "ok" } else { "fail" };
     let size = status.members.iter().filter(|member| member.slots_owned > 0).count();
     let moving = &status.rebalancing;
+
     vec![
         ("cluster_state", state.to_owned()),
         ("cluster_slots_assigned", (served + dead).to_string()),
@@ -156,6 +157,7 @@ mod tests {
                 .map(|(_, value)| value)
                 .unwrap()
         };
+
         assert_eq!(value("cluster_state"), "fail");
         assert_eq!(value("cluster_slots_fail"), "5460");
         assert_eq!(value("cluster_slots_pfail"), "5462");
@@ -183,6 +185,7 @@ mod tests {
     fn links_are_listed_with_their_queued_bytes() {
         let mut harness = Harness::on_redirect_port();
         assert_eq!(harness.run("CLUSTER LINKS"), "*0|");
+
         let mut status = three_nodes();
         status.links.push(rondache_status::LinkStatus {
             node: "x".to_owned(),
@@ -191,6 +194,7 @@ mod tests {
             waiting_bytes: 7,
         });
         harness.node().cluster.status.publish(status);
+
         assert_eq!(
             harness.run_flattened("CLUSTER LINKS"),
             "direction to node x create-time :5 events rw send-buffer-allocated :7 send-buffer-used :7"

@@ -100,6 +100,7 @@ fn cluster(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if let Some(instead) = unsupported_subcommand_hint(name) {
         return Err(CommandError::err(instead));
     }
+
     match name {
         "count-failure-reports" => slots::count_failure_reports(ctx, args),
         "countkeysinslot" => countkeysinslot(ctx, args),
@@ -220,12 +221,14 @@ fn forget(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             }
         }
     }
+
     if !status.has_majority && !is_forced {
         return Err(CommandError::err(
             "this node has no quorum, so it may be the one that is cut off. If the others still run, both sides would accept writes, \
              and those of one side are lost. If they have ended for good, use 'rondache forget --force'",
         ));
     }
+
     ids.iter().for_each(|id| ctx.node.cluster.control.request_forget(NodeId(*id)));
     tracing::info!(client = %ctx.session.client.addr, members = ids.len(), "dead members are forgotten");
     ctx.reply.count(ids.len());
@@ -318,6 +321,7 @@ mod tests {
             let reply = harness.run(line);
             assert!(reply.starts_with("-ERR ") && reply.contains(hint), "{line}: {reply}");
         }
+
         assert!(harness.run("CLUSTER NONSENSE").starts_with("-ERR unknown subcommand"));
     }
 

@@ -33,6 +33,7 @@ pub(super) fn full_replica_owner_pairs(status: &ClusterStatus) -> Vec<(u16, u16)
             .and_modify(|places| places.retain(|place| range.replicas.contains(place)))
             .or_insert_with(|| range.replicas.clone());
     }
+
     let count = status.members.len();
     let mut found: Vec<(u16, u16)> = Vec::new();
     for (place, _) in status.known_members().filter(|(_, member)| !member.state.is_gone()) {

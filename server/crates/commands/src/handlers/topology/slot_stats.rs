@@ -23,12 +23,14 @@ pub(super) fn slot_stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         _ => return Err(CommandError::Syntax),
     };
     let (first, last) = if is_range { parse_slot_range(args)? } else { (0, SLOTS - 1) };
+
     let counts = ctx.ks.count_keys_by_slot();
     let routing = &ctx.node.cluster.routing;
     let mut slots: Vec<(u16, u32)> = (first..=last)
         .filter(|slot| routing.is_mine(*slot))
         .filter_map(|slot| Some((slot, *counts.get(usize::from(slot))?)))
         .collect();
+
     if let Some(order) = order {
         if order.is_ascending {
             slots.sort_by_key(|(slot, keys)| (*keys, *slot));
@@ -37,6 +39,7 @@ pub(super) fn slot_stats(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
         }
         slots.truncate(order.limit);
     }
+
     ctx.reply.array(slots.len());
     for (slot, keys) in slots {
         ctx.reply.array(2);
@@ -70,6 +73,7 @@ impl OrderByOptions {
         if !args.is(3, "key-count") {
             return Err(CommandError::err("Unrecognized sort metric for ORDERBY."));
         }
+
         let mut limit = None;
         let mut is_ascending = None;
         let mut at = 4;
@@ -92,6 +96,7 @@ impl OrderByOptions {
                 return Err(CommandError::Syntax);
             }
         }
+
         Ok(Self { limit: limit.unwrap_or(usize::from(SLOTS)), is_ascending: is_ascending.unwrap_or(false) })
     }
 }

@@ -41,6 +41,7 @@ pub(super) fn write_slots(ctx: &mut Ctx<'_, '_>, status: &ClusterStatus) {
         ctx.reply.array(3 + replicas.len());
         ctx.reply.integer(i64::from(run.first));
         ctx.reply.integer(i64::from(run.last));
+
         if let Some(member) = status.member(owner) {
             let addr = redirect_port_addr(ctx, status, owner, member);
             write_node_entry(ctx, member, &addr, &member.id);
@@ -71,6 +72,7 @@ fn write_node_metadata(ctx: &mut Ctx<'_, '_>, member: &MemberStatus) {
     if member.weight != WEIGHT_ONE {
         pairs.push(("weight", (f64::from(member.weight) / f64::from(WEIGHT_ONE)).to_string()));
     }
+
     ctx.reply.map(pairs.len());
     for (name, value) in pairs {
         ctx.reply.bulk(name.as_bytes());
@@ -88,6 +90,7 @@ fn merged_ranges_with_owners(status: &ClusterStatus) -> Vec<(SlotRange, u16)> {
         // Sort the replicas, so that more neighbouring slot ranges are equal and can be merged. Clients ignore the
         // order.
         replicas.sort_unstable();
+
         match runs.last_mut() {
             Some((run, known)) if *known == owner && run.replicas == replicas && run.last + 1 == range.first => {
                 run.last = range.last;
@@ -171,6 +174,7 @@ fn describe_shard_member(ctx: &mut Ctx<'_, '_>, member: &MemberStatus, addr: &Na
 pub(super) fn nodes(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let status = status_with_usable_map(ctx)?;
     let is_replica = replicas::reported_master_addr(ctx, &status).is_some();
+
     let mut text = String::new();
     for (place, member) in status.known_members() {
         let addr = redirect_port_addr(ctx, &status, place, member);
@@ -186,10 +190,12 @@ pub(super) fn nodes(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         }
         text.push('\n');
     }
+
     for (_, line) in replica_lines(ctx, &status) {
         text.push_str(&line);
         text.push('\n');
     }
+
     ctx.reply.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
@@ -262,6 +268,7 @@ fn cluster_nodes_line(status: &ClusterStatus, member: &MemberStatus, role: &Node
     let link = if member.state.is_gone() { "disconnected" } else { "connected" };
     // The name also replaces the IP address, because some clients ignore the field after the comma.
     let hostname = role.addr.hostname.as_ref().map(|name| format!(",{name}")).unwrap_or_default();
+
     format!(
         "{} {}:{}@{}{hostname} {myself}{kind}{health} {} 0 {heard_ms} {} {link}",
         role.id,
@@ -300,6 +307,7 @@ pub(super) fn role(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
         ctx.reply.integer(0);
         return Ok(());
     }
+
     let replica_members = replica_members(&status);
     ctx.reply.array(3);
     ctx.reply.bulk(b"master");

@@ -101,6 +101,7 @@ impl Options {
             }
             at += 1;
         }
+
         Ok(options)
     }
 
@@ -205,6 +206,7 @@ impl Operation {
                 if self == Self::Union { union(&sources, options) } else { intersection(&sources, options) }
             }
         };
+
         let order = |a: &(Member<'_>, f64), b: &(Member<'_>, f64)| {
             a.1.partial_cmp(&b.1).unwrap_or(std::cmp::Ordering::Equal).then_with(|| a.0.cmp(&b.0))
         };
@@ -231,6 +233,7 @@ fn union<'a>(sources: &[WeightedSource<'a>], options: &Options) -> ScoredMembers
             ControlFlow::Continue(())
         });
     }
+
     scores.into_iter().collect()
 }
 
@@ -254,6 +257,7 @@ fn difference<'a>(sources: &[WeightedSource<'a>]) -> ScoredMembers<'a> {
         left.insert(member, score);
         ControlFlow::Continue(())
     });
+
     // Iterate over the smaller of `left` and `other`, so that the time is linear in the total size of the sources.
     for other in others {
         if other.held.len() > left.len() {
@@ -266,6 +270,7 @@ fn difference<'a>(sources: &[WeightedSource<'a>]) -> ScoredMembers<'a> {
             });
         }
     }
+
     left.into_iter().collect()
 }
 
@@ -347,6 +352,7 @@ pub(super) fn zintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
     let (found, options) = read_sources_and_options(ctx.ks, args, 1, accepts, ctx.spec.name)?;
     let mut sources = weighted_sources(&found, &options);
     sources.sort_by_key(|source| source.held.len());
+
     let mut count = 0;
     if let Some((first, others)) = sources.split_first() {
         first.held.for_each(|member, _| {
@@ -354,6 +360,7 @@ pub(super) fn zintercard(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResul
             if options.limit > 0 && count == options.limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
     }
+
     ctx.reply.count(count);
     Ok(())
 }

@@ -103,6 +103,7 @@ impl AddOptions {
             ("ch", Self::CH),
             ("incr", Self::INCR),
         ];
+
         let mut options = Self::empty();
         let mut at = 2;
         while let Some((_, option)) = words.iter().find(|(word, _)| args.is(at, word)) {
@@ -148,15 +149,18 @@ fn zadd(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     {
         return add_members(ctx, &key, AddOptions::empty(), std::iter::once((score, args.get(3))));
     }
+
     let (options, first) = AddOptions::parse(args);
     let rest = args.len().saturating_sub(first);
     if rest == 0 || !rest.is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
     options.check_compatible(rest / 2)?;
+
     if options.contains(AddOptions::INCR) {
         return increment_score(ctx, &key, options, args.float(first)?, args.get(first + 1));
     }
+
     // Check all scores before adding the first member.
     let scores = (first..args.len()).step_by(2).map(|at| args.float(at)).collect::<Result<Vec<_>, _>>()?;
     add_members(ctx, &key, options, scores.into_iter().zip(args.from(first + 1).step_by(2)))
@@ -201,6 +205,7 @@ pub(super) fn add_members<'m>(
             }
         }
     }
+
     if added + updated > 0 {
         ctx.notify_changed(key, EventClass::ZSET, "zadd");
     }
@@ -226,6 +231,7 @@ fn increment_score(
             sum
         });
     }
+
     if sum.is_some_and(f64::is_nan) {
         return Err(CommandError::coded("ERR resulting score is not a number (NaN)"));
     }
@@ -233,6 +239,7 @@ fn increment_score(
         ctx.reply.null();
         return Ok(());
     };
+
     if matches!(outcome, Upserted::Added | Upserted::Updated { .. }) {
         ctx.notify_changed(key, EventClass::ZSET, "zincr");
         // Record the sum, so that replicas do not depend on equal floating-point arithmetic.
@@ -259,6 +266,7 @@ fn remove_members(
         Some(mut set) => (remove(&mut set), set.is_empty()),
         None => (0, false),
     };
+
     if removed > 0 {
         ctx.notify_changed(key, EventClass::ZSET, event);
         // Check `is_empty` here, because `remove_if_empty` has to look the key up again.
@@ -320,6 +328,7 @@ fn reply_rank(ctx: &mut Ctx<'_, '_>, args: &Args<'_>, reverse: bool) -> CommandR
     if with_score && !args.is(3, "withscore") {
         return Err(CommandError::Syntax);
     }
+
     let found = ctx.ks.read_collection::<ZSet>(&key)?.and_then(|set| set.rank(args.get(2), reverse));
     match found {
         Some((rank, score)) if with_score => {
@@ -343,6 +352,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         ctx.reply.optional_bulk(member.map(|(member, _)| member));
         return Ok(());
     }
+
     let count = args.integer(2)?;
     if count == i64::MIN {
         return Err(CommandError::err(format_args!(
@@ -357,10 +367,12 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if with_scores && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(CommandError::coded("ERR value is out of range"));
     }
+
     let Some(set) = ctx.ks.read_collection::<ZSet>(&key)? else {
         ctx.reply.array(0);
         return Ok(());
     };
+
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count >= 0 && wanted >= set.len() {
         reply_members(&mut ctx.reply, set.iter(), with_scores);
@@ -371,6 +383,7 @@ fn zrandmember(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         reply_members(&mut ctx.reply, picked.into_iter(), with_scores);
         return Ok(());
     }
+
     // Check the reply's size first: a negative count repeats members, so even a small set can give a huge reply.
     if wanted > REPLY_SIZE_CHECK_ABOVE_MEMBERS && !ctx.reply.has_room_for(estimated_reply_bytes(&set, wanted)) {
         return Err(CommandError::coded("ERR value is out of range"));
@@ -395,6 +408,7 @@ fn zscan(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         scan_args::reply_empty_page(&mut ctx.reply);
         return Ok(());
     };
+
     let options = ScanArgs::parse(args, 3, ScannedType::SortedSet)?;
     scan_args::reply_page(&mut ctx.reply, |reply| {
         let mut replies = 0;
@@ -426,6 +440,7 @@ fn reply_members<'e>(
         entries.for_each(|(member, _)| reply.bulk(member));
         return;
     }
+
     let is_resp3 = reply.is_resp3();
     reply.array(if is_resp3 { entries.len() } else { entries.len().saturating_mul(2) });
     for (member, score) in entries {
@@ -449,6 +464,7 @@ pub(super) fn store_zset_result(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet,
         }
         return;
     }
+
     if ctx.ks.records_effects() {
         record_result_as_effects(ctx, key, &set);
     }
@@ -458,6 +474,7 @@ pub(super) fn store_zset_result(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: ZSet,
 
 fn record_result_as_effects(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, set: &ZSet) {
     ctx.ks.record_effect(key, &[b"DEL", key.bytes]);
+
     // Replicate the members in storage order, so that a ZSCAN cursor means the same on a replica.
     let mut chunk = Vec::new();
     let mut left = set.len();

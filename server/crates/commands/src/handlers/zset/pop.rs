@@ -91,6 +91,7 @@ impl PopRequest {
         let Some(mut set) = ctx.ks.collection_mut::<ZSet>(key)? else { return Ok(false) };
         let count = self.count.min(set.len());
         self.form.write_header(&mut ctx.reply, key.bytes, count);
+
         let mut popped: Vec<Vec<u8>> = Vec::new();
         let mut visit = |member: &[u8], score| {
             self.form.write_member(&mut ctx.reply, member, score);
@@ -112,6 +113,7 @@ impl PopRequest {
             }
         }
         drop(set);
+
         if count > 0 {
             ctx.notify_changed(key, EventClass::ZSET, self.end.event_name());
             ctx.ks.remove_if_empty::<ZSet>(key);

@@ -122,6 +122,7 @@ impl RangeCommandSyntax {
             }
             at += 1;
         }
+
         let by = self.by.unwrap_or(RangeKind::Rank);
         let reverse = self.reverse.unwrap_or(false);
         if count != -1 && by == RangeKind::Rank {
@@ -134,6 +135,7 @@ impl RangeCommandSyntax {
         if with_scores && by == RangeKind::Lex {
             return Err(CommandError::coded("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
+
         let ends = (self.source_at + 1, self.source_at + 2);
         // With REV, a score or lex range is given as `max min`, so swap the two arguments.
         let (min_at, max_at) = if reverse && by != RangeKind::Rank { (ends.1, ends.0) } else { ends };

@@ -58,6 +58,7 @@ fn replica_has_the_same_sets_as_its_owner() {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut owner = Harness::without_ttl_jitter().with_seed(seed);
     let mut copy = Harness::without_ttl_jitter().with_seed(seed.wrapping_add(1));
+
     for _ in 0..3000 {
         let key = rng.u8(..4);
         let other = rng.u8(..4);
@@ -75,9 +76,11 @@ fn replica_has_the_same_sets_as_its_owner() {
             10 => format!("ZREM k{key} m{member} n{member}"),
             _ => format!("ZDIFFSTORE k{key} 2 k{key} k{other}"),
         };
+
         owner.run(&line);
         owner.replicate_to(&mut copy);
     }
+
     for key in 0..4 {
         let line = format!("ZRANGE k{key} 0 -1 WITHSCORES");
         assert_eq!(owner.run(&line), copy.run(&line), "seed {seed}");

@@ -71,6 +71,7 @@ impl BcastPrefixes {
         if self.len() == 0 {
             return;
         }
+
         for (prefix, entry) in self.prefixes.lock().iter_mut() {
             if key.starts_with(prefix) {
                 // If different clients have changed the key, record no writer. Otherwise a NOLOOP client would skip the
@@ -105,6 +106,7 @@ impl TrackedPrefix {
         if self.changed.is_empty() {
             return;
         }
+
         let changed = std::mem::take(&mut self.changed);
         let all = encode_keys(changed.keys());
         for (id, tracker) in &self.trackers {
@@ -116,6 +118,7 @@ impl TrackedPrefix {
                 tracker.send(InvalidatedKeys::Keys(&all), limit);
                 continue;
             }
+
             let others: Vec<_> = changed.iter().filter(|(_, change)| is_told(change)).map(|(key, _)| key).collect();
             if !others.is_empty() {
                 tracker.send(InvalidatedKeys::Keys(&encode_keys(others.into_iter())), limit);

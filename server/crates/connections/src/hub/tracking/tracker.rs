@@ -103,6 +103,7 @@ impl Tracker {
             Some(redirect) => redirect,
             None => &self.client,
         };
+
         let message = if target.is_resp3() {
             encode(RespVersion::V3, |reply| {
                 reply.push_message_header(2);

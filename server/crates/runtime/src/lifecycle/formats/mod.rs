@@ -113,6 +113,7 @@ fn add_message_examples<T: Serialize + DeserializeOwned>(
         let bytes = digits.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok());
         codec::decode::<T>(&bytes.collect::<Option<Vec<u8>>>()?).ok()
     };
+
     for (value, variants) in examples::examples_covering_all_variants::<T>()
         .iter()
         .filter(|(_, variants)| !variants.contains("Control::Next"))
@@ -148,15 +149,18 @@ fn add_digests(lines: &mut ExamplesByFormat, node: &mut Harness) {
     lines.insert("digest of a slot".to_owned(), digest_of(&node.node().store, key.slot).unwrap().to_string());
     lines.insert("digest of a key".to_owned(), format!("{} {}", key.hash, key.slot));
     lines.insert("digest of a user".to_owned(), User::new("u", false).id().to_string());
+
     let [owner, replica, learner] = [1, 2, 3].map(|id| Identity { generation: 4, id: NodeId(id) });
     let mut table = SlotTable::new(SLOTS);
     let claim = Claim { firm: 5, provisional: 6, is_empty: true };
     table.merge(&Row { replicas: vec![replica], learners: vec![learner], ..Row::first(7000, owner, claim) });
     let range = table.digests().iter().enumerate().find(|(_, digest)| **digest != 0);
     lines.insert("digest of a slot table".to_owned(), format!("{} {range:?}", table.digests().len()));
+
     add_hex_example(lines, "digest of secrets", |out| {
         out.extend(ClusterKey::new("n", "s").derive_combined_key(&[1; 32]))
     });
+
     let mut settings = Settings::default();
     let mut catalog = Catalog::new(NodeId(1), &Settings::default(), 0);
     for (name, value) in GOLDEN_SETTINGS {
@@ -179,11 +183,13 @@ fn add_replication_examples(lines: &mut ExamplesByFormat) {
     let at = SlotPosition { epoch: 1, seq: 2 };
     let write = WriteWithReply { id: WriteId { origin: 3, number: 4 }, reply: Some(b":5\r\n") };
     assert_eq!(stream::split_frame(b"\x01\0\0\0\0\0\0\0r"), Ok((1, &b"r"[..])));
+
     let head = EffectHead { slot: 6, at, db: 7, now_ms: 8, write: Some(write) };
     add_hex_example(lines, "record effect", |out| stream::put_effect_words(out, &head, &[b"DEL", b"k"]));
     let key = KeyRecord { slot: 1, epoch: 2, db: 3, deadline_ms: Some(4), access: 5, key: b"k", payload: b"v" };
     add_hex_example(lines, "record entry", |out| stream::put_key_record(out, &key));
     add_hex_example(lines, "record wrote", |out| stream::put_write_reply(out, 6, 7, &write));
+
     let rejoin = Some(PartialCopy { from: at, keys: vec![(3, 4)], row: b"r" });
     add_hex_example(lines, "record fill", |out| {
         stream::put_slot_copy_start(
@@ -198,9 +204,11 @@ fn add_replication_examples(lines: &mut ExamplesByFormat) {
     add_hex_example(lines, "record heartbeat", |out| stream::put_heartbeat(out, 1));
     add_hex_example(lines, "record part", |out| stream::put_part(out, b"p", true));
     add_hex_example(lines, "record caught up", |out| stream::put_caught_up(out, 1));
+
     let changes =
         [Kind::Edit, Kind::Replace, Kind::Flush].map(|kind| Change { hash: 1, seq: 2, age_ms: 3, db: 4, kind });
     add_hex_example(lines, "record changes", |out| stream::put_changes(out, 5, 6, &changes));
+
     let refusals = [Refusal::Gap, Refusal::Epoch, Refusal::NoReplica, Refusal::Diverged];
     let refusals = refusals.map(|reason| Ack::Refused { slot: 3, position: 4, at, reason });
     for ack in refusals
@@ -216,6 +224,7 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
     add_hex_example(lines, "forward kinds", |out| {
         out.extend([FORWARD, REPLY, INVALIDATE, RELEASE, UNBLOCK, PUBLISH, TRACK, WRITTEN, REWRITTEN])
     });
+
     add_hex_example(lines, "forward requests", |out| {
         let mut encoder = ForwardEncoder::begin(out, 1, 2);
         for number in 0..9 {
@@ -246,6 +255,7 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
         }
         encoder.finish(out);
     });
+
     add_hex_example(lines, "forward replies", |out| {
         use Status::{
             Done, Later, Leased, Lost, Moved, NotMine, Paused, Pending, TooFewReplicas, Unconfirmed, Unknown,
@@ -257,6 +267,7 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
         }
         encoder.finish(out, Leased);
     });
+
     add_hex_example(lines, "forward invalidations", |out| {
         use Invalidation::{All, Begun, Key, ReadBy};
         [Begun, All, Key(1, b"k"), ReadBy(2, b"k")].iter().for_each(|it| it.encode(out));
@@ -266,6 +277,7 @@ fn add_remote_requests(lines: &mut ExamplesByFormat) {
             Publish { kind, channel: b"c", message: b"m" }.encode(out)
         });
     }
+
     let decoded = (forward::decode_track(&[1]), forward::decode_release(b"\x02\0\0\0\0\0\0\0"));
     assert_eq!((decoded, forward::decode_unblock(b"\x03\0\0\0\0\0\0\0\x01")), ((Ok(true), Ok(2)), Ok((3, true))));
     add_hex_example(lines, "forward rewritten", |out| forward::encode_rewritten(1, b"r", out));
@@ -288,6 +300,7 @@ fn add_snapshots(lines: &mut ExamplesByFormat) {
             Value::String(StringRef::Whole(b"v")),
             (format.unwrap_or(Format::Valkey), 0),
         );
+
         let mut writer = Writer::begin(Vec::new(), format).unwrap();
         writer.write(&mut records).unwrap();
         lines.insert(format!("snapshot {format:?}"), hex(&writer.finish().unwrap()));
@@ -302,19 +315,23 @@ fn current_format_examples(stored: &ExamplesByFormat) -> ExamplesByFormat {
     add_message_examples::<GossipItem>(lines, stored, "gossip");
     add_message_examples::<hello::Purpose>(lines, stored, "handshake purpose");
     add_message_examples::<hello::Refusal>(lines, stored, "handshake refusal");
+
     add_json_file_examples::<SavedCluster>(lines, stored, ".cluster");
     add_json_file_examples::<saved_catalog::Content>(lines, stored, ".catalog");
     add_json_file_examples::<LastRun>(lines, stored, ".run");
     add_json_file_examples::<SnapshotHeader>(lines, stored, ".rdb");
     lines.insert("file heads".to_owned(), format!("{} {HEADER_AUX_FIELD}", saved::header_line("{}")));
+
     add_hex_example(lines, "frame kinds", |out| {
         out.extend([CONTROL_FRAME_KIND, QUESTION_FRAME_KIND, KIND_RECORDS, KIND_ACKS])
     });
     add_hex_example(lines, "frame", |out| frame::encode(out, 1, 2, b"payload", 100).unwrap());
     let mut sealer = Sealer::new(&DatagramKey::new([1; 32]), Identity { generation: 2, id: NodeId(3) });
     add_hex_example(lines, "datagram", |out| out.extend(sealer.seal(b"payload").unwrap()));
+
     add_replication_examples(lines);
     add_remote_requests(lines);
+
     let mut node =
         Harness::new(Settings { ttl_jitter_percent: 0, debug_command: DebugCommandAccess::Yes, ..Settings::default() });
     for (number, line) in GOLDEN_COMMANDS.split(", ").enumerate() {
@@ -326,19 +343,23 @@ fn current_format_examples(stored: &ExamplesByFormat) -> ExamplesByFormat {
             if line.starts_with("DUMP") { reply } else { node.take_effects().join(", ") },
         );
     }
+
     add_digests(lines, &mut node);
     add_snapshots(lines);
+
     node.run("SET r:2 v");
     let steps = std::iter::repeat_with(|| node.run_forwarded(&[b"INVALIDATE", b"r:"]));
     let reply = steps.take(SLOTS.into()).find(|reply| !reply.is_empty()).unwrap();
     let runs = Vec::from_iter(reply.chunk_by(u8::eq).map(|run| (run.len(), run[0])));
     lines.insert("reply to INVALIDATE".to_owned(), format!("{runs:?}"));
+
     for spec in command::all().filter(|spec| spec.flags.contains(Flags::WRITE)) {
         lines.insert(format!("write {}", spec.name), spec.arity.to_string());
     }
     for parameter in parameters::all().filter(|parameter| parameter.is_cluster_wide && parameter.since <= VERSIONS.1) {
         lines.insert(format!("setting {}", parameter.name), parameter.since.to_string());
     }
+
     std::mem::take(lines)
 }
 
@@ -349,6 +370,7 @@ fn formats_change_only_with_a_new_cluster_version() {
     let stored: ExamplesByFormat =
         files.lines().filter_map(|line| line.split_once('\t')).map(|(name, text)| (name.into(), text.into())).collect();
     let mut lines = current_format_examples(&stored);
+
     for (name, text) in &stored {
         assert_eq!(
             lines.remove(name).as_ref(),
@@ -356,11 +378,13 @@ fn formats_change_only_with_a_new_cluster_version() {
             "'{name}' has changed, and earlier releases would not understand it"
         );
     }
+
     let newest = golden_file_path(VERSIONS.1);
     if std::env::var_os("UPDATE_FORMATS").is_some() && !newest.exists() {
         let mut text = String::new();
         lines.iter().for_each(|(name, line)| writeln!(text, "{name}\t{line}").unwrap());
         return fs::write(newest, text).unwrap();
     }
+
     assert!(lines.is_empty(), "{:?} need a new cluster version: see CONTRIBUTING.md", lines.keys());
 }

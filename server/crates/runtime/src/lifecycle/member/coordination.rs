@@ -139,6 +139,7 @@ impl Coordination {
             ..Settings::default()
         };
         let coordinator = Coordinator::new(node.cluster.identity, settings, placer, fastrand::u64(..));
+
         let mut this = Self {
             announced: None,
             restart: Restart::new(&node, last_run_files),
@@ -163,6 +164,7 @@ impl Coordination {
             gap_end_ms: 0,
             has_entered: false,
         };
+
         if joined.is_none() || this.restart.may_restore() {
             this.node.cluster.routing.set_clustered(joined.is_none() || !this.restart.is_alone());
             this.with_coordinator(|coordinator, io| coordinator.start_as_joiner(io));
@@ -171,6 +173,7 @@ impl Coordination {
         if let Some((joined, view)) = joined {
             this.enter_cluster(joined, view);
         }
+
         this
     }
 
@@ -189,6 +192,7 @@ impl Coordination {
                 Ok::<(), std::convert::Infallible>(())
             });
         }
+
         // Reseeding fails only if the store has keys. It has none, because no slot was served or replicated yet.
         let is_seeded = self.node.store.reseed(joined.facts.hash_seed, whole);
         #[cfg(feature = "testing")]
@@ -197,9 +201,11 @@ impl Coordination {
             tracing::error!("the node held keys before it was in a cluster, so it may serve old values; restart it");
         }
         _ = self.replication.is_store_seeded.set(());
+
         let store = &self.node.store;
         self.coordinator
             .set_whole_database_slots((0..DATABASES).filter_map(|db| store.database(db).whole_slot()).collect());
+
         self.node.cluster.catalog.on_cluster_entered(
             joined.facts.id,
             joined.role != JoinedAs::Member,
@@ -207,6 +213,7 @@ impl Coordination {
         );
         self.node.notify_settings_changed();
         self.node.cluster.control.notify_settings_changed();
+
         self.node.cluster.control.enter_cluster(joined.facts.id, self.run);
         self.begin_restart(joined.facts.id, joined.role, &view);
         self.view_changed(view);
@@ -241,9 +248,11 @@ impl Coordination {
         if self.stop.has_stopped_serving() {
             return;
         }
+
         let now_ms = clock::since(self.started).as_millis() as u64;
         let mut out = Vec::new();
         let io = &mut Io { now_ms, storage: &mut self.storage, out: &mut out };
+
         let guard = &self.node.cluster.guard;
         let boot_ms = clock::boot_ms();
         let gap_end_ms = guard.gap_end_ms(boot_ms);
@@ -253,6 +262,7 @@ impl Coordination {
             self.node.memory.grant_rebalance_bonus();
             self.coordinator.begin_freeze_recovery(io, is_long);
         }
+
         act(&mut self.coordinator, io);
         for Outgoing { to, message } in out {
             self.send(if let Recipients::One(to) = to { Some(to) } else { None }, Control::Coordinator(message));
@@ -389,6 +399,7 @@ impl Coordination {
             self.node.cluster.control.record_loss(reason);
             return self.node.shutdown.cancel();
         }
+
         let differing = self.node.cluster.catalog.apply_agreed_config(&self.view, &self.node.settings);
         if !differing.is_empty() {
             self.node.cluster.problems.raise(
@@ -398,6 +409,7 @@ impl Coordination {
                  SET, ACL SETUSER or SHIELD SET",
             );
         }
+
         if cluster.write_acks > cluster.replicas {
             let what = "all writes are refused, because write-acks is above replicas".to_owned();
             self.node.cluster.problems.raise(
@@ -406,6 +418,7 @@ impl Coordination {
                 "lower write-acks, or raise replicas",
             );
         }
+
         if !Arc::ptr_eq(before, &self.node.settings.load()) {
             self.node.enforce_acl_on_connections(&before.users);
             self.node.apply_settings();
@@ -451,23 +464,28 @@ impl Coordination {
         // all periodic work is due in each such tick.
         self.ticks =
             (self.ticks + 1).next_multiple_of(if self.node.activity.is_idle() { TICKS_PER_HEARTBEAT } else { 1 });
+
         let commands_per_s = usize::try_from(self.node.rates.commands.load(Relaxed)).unwrap_or(usize::MAX);
         let handoffs_max = (HANDOFFS_PER_TICK_WHEN_IDLE / (1 + commands_per_s / COMMANDS_PER_S_HALVING_HANDOFFS))
             .max(HANDOFFS_PER_TICK_WHEN_BUSY);
         // A node that has joined during CLIENT PAUSE does not know of it, and would accept writes.
         let is_paused = self.node.pause.delays_writes(clock::unix_ms());
         self.coordinator.set_handoffs_max(if is_paused { 0 } else { handoffs_max });
+
         let awaited = self.node.cluster.awaited.slots();
         self.with_coordinator(|coordinator, io| coordinator.prioritize_replication(io, &awaited));
         self.with_coordinator(|coordinator, io| coordinator.tick(io));
+
         // Do not trim the change lists of a node that has seeds but is alone. It may have failed to reach an existing
         // cluster. If it merges into that cluster later, it must report all keys that it has changed.
         let may_merge = self.view.members.len() == 1 && !self.node.settings.load().cluster.join.is_empty();
         self.storage.maintain_change_lists(self.coordinator.is_stable() && !may_merge);
+
         if self.ticks.is_multiple_of(TICKS_PER_STREAM_CHECK) {
             self.replication.tick();
             self.announce_lagging_members();
         }
+
         if self.ticks.is_multiple_of(TICKS_PER_HEARTBEAT) {
             self.replication.send_heartbeats(clock::unix_ms());
             self.notice_last_member();
@@ -475,6 +493,7 @@ impl Coordination {
             if self.node.settings.load().cluster.versions.1 > rondache_protocol::bus::hello::VERSIONS.1 {
                 self.send(None, Control::Next);
             }
+
             self.node.cluster.catalog.maintain(&self.view, self.node.cluster.identity);
             if let Some(dead) = self.full_size.replaced_member(&self.view, &self.coordinator) {
                 tracing::info!(
@@ -483,10 +502,12 @@ impl Coordination {
                 );
                 self.outputs.push(Output::Forget(dead.identity.id));
             }
+
             self.whole_sizes.measure(&self.node);
             self.announce_placement_inputs();
             self.schedule_run_file_update();
         }
+
         let catalog = &self.node.cluster.catalog;
         if self.ticks.is_multiple_of(if catalog.read(Catalog::is_initialized) {
             TICKS_PER_CATALOG_SYNC
@@ -497,17 +518,20 @@ impl Coordination {
             self.outputs.push(Output::Send(Vec::from_iter(peer), Control::Catalog(catalog.sync_request())));
             self.apply_catalog_changes(&self.node.settings.load());
         }
+
         self.publish_write_conditions();
         if self.ticks.is_multiple_of(TICKS_PER_READ_ROUTE_UPDATE) {
             self.update_read_routes();
             self.report_losses(false);
         }
+
         if !self.coordinator.is_thawing() && self.storage.has_no_deferred_orders() {
             if !self.node.cluster.guard.may_run_requests(clock::boot_ms()) && !self.stop.has_stopped_serving() {
                 tracing::warn!("the node was frozen; it has checked its slots and continues");
             }
             self.node.cluster.guard.reopen_after_gap(self.gap_end_ms);
         }
+
         self.withdraw_if_slow();
         self.tick_restart();
         self.begin_departure();
@@ -549,6 +573,7 @@ impl Coordination {
         if std::mem::replace(&mut self.is_slow, is_slow) != is_slow {
             self.outputs.push(Output::Change(Box::new(move |me| me.is_slow = is_slow)));
         }
+
         let me = node.cluster.identity;
         let table = self.coordinator.table();
         if pace == Pace::TooSlow
@@ -578,11 +603,13 @@ fn log_membership_changes(before: &View, view: &View, me: Identity) {
             _ => {}
         }
     }
+
     for (Member { info, .. }, standing) in before.standings() {
         if standing != Standing::Gone && !view.members.contains_key(&info.identity.id) {
             tracing::warn!(member = info.name, "a dead member is forgotten: no slot waits for it any more");
         }
     }
+
     let live = view.live().count();
     let members = view.quorum_population();
     match (before.has_quorum() || before.members.is_empty(), view.has_quorum()) {
@@ -625,12 +652,15 @@ fn update_peers_from_view(view: &View, replication: &Replication) {
             tracing::error!("this node has known too many other nodes: restart it");
         }
     }
+
     for peer in known.iter().filter(|peer| !peer.is_dead && !view.is_alive(&peer.identity)) {
         routing.put_peer(Peer { is_dead: true, ..peer.clone() });
         replication.close_streams_of_peer(&peer.identity);
     }
+
     // Wakes requests that wait for an owner's return or death.
     routing.notify_routes_changed();
+
     if view.live().count() > 1 {
         node.cluster.problems.obstacles.on_other_members();
         routing.set_clustered(true);

@@ -61,6 +61,7 @@ impl Coordination {
         if self.departure.is_some() || !self.node.cluster.control.is_leaving() || awaits_proof() {
             return;
         }
+
         let held = self.coordinator.count_slots_blocking_leave();
         let began = clock::instant();
         let stops_all = self.node.cluster.control.stops_all();
@@ -69,6 +70,7 @@ impl Coordination {
         } else {
             tracing::info!(slots = held, "leaving: the other nodes take over this node's slots and replicas first");
         }
+
         // With at most `replicas + 1` nodes the others already hold every key, so they need no extra memory.
         let needs_room = self.view.live().count() > self.node.settings.load().cluster.replicas + 1;
         if let Some(bytes) =
@@ -79,6 +81,7 @@ impl Coordination {
                 human_size(bytes)
             );
         }
+
         self.departure =
             Some(Departure { began, progress: ChangeTimer((held, 0), began), visits: ChangeTimer((0, 0), began) });
         self.outputs.push(Output::Change(Box::new(|me| me.is_leaving = true)));
@@ -93,23 +96,28 @@ impl Coordination {
         let goes_on = !self.node.shutdown.is_cancelled() && !self.must_finish_restart();
         // Return early unless the node is leaving, because `count_slots_blocking_leave` scans every slot.
         let Some(departure) = self.departure.as_mut().filter(|_| goes_on) else { return };
+
         let me = self.node.cluster.identity;
         let held = self.coordinator.count_slots_blocking_leave();
         let stays = |member: &Member| member.info.identity != me && !member.info.is_leaving;
         let stayed: Vec<_> =
             self.view.live().filter(|member| stays(member)).map(|member| NodeRun::of(&member.info)).collect();
+
         // The last live member must not stop at once while other members are frozen or cut off: they may return and
         // need this node's changes.
         let misses_members = self.view.standings().any(|(_, standing)| standing == Standing::Missing);
         let is_stuck = departure.progress.unchanged_for((held, self.reports.copied_bytes())) > STALL_TIMEOUT;
+
         let checks = self.node.cluster.control.readyz_refusals().min(READYZ_FAILURE_THRESHOLD);
         let visits = (self.node.stats.connections(), checks);
         let is_quiet = departure.visits.unchanged_for(visits) >= DRAIN_QUIET_PERIOD
             && [0, READYZ_FAILURE_THRESHOLD].contains(&checks);
         let is_done = if held > 0 { is_stuck } else { is_quiet || clock::since(departure.began) >= DRAIN_TIMEOUT };
+
         let stops_all = self.node.cluster.control.stops_all();
         // The view must show this node as leaving, too. Then it has every joiner that this node will ever admit.
         let is_last = self.view.has_begun_to_stop() && (!misses_members || is_done);
+
         if is_last || self.stop.has_stopped_serving() {
             if !self.tick_stop() {
                 return;
@@ -125,6 +133,7 @@ impl Coordination {
             let table = self.coordinator.table();
             let is_lost = |slot: &u16| table.owner(*slot) == Some(me) && table.replicas(*slot).next().is_none();
             let lost = (0..table.slots()).filter(is_lost).count();
+
             let loss = format!(
                 "the leave gave up, because nothing moved for {STALL_TIMEOUT:?}: the keys of {lost} slots are lost, and {} more \
                  slots lose a replica. The other nodes may be full or unreachable",
@@ -133,6 +142,7 @@ impl Coordination {
             tracing::error!("{loss}");
             self.node.cluster.control.record_loss(loss);
         }
+
         self.report_losses(true);
         self.coordinator.stop_accepting_slots();
         self.outputs.push(Output::Depart);

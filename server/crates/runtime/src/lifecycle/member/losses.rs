@@ -41,9 +41,11 @@ impl Coordination {
         if replace(&mut self.counted.seen, counts) != counts && !is_last || self.counted.reported == counts {
             return;
         }
+
         let reported = replace(&mut self.counted.reported, counts);
         let [slots, begun_empty, unproven, given_up, deleted_keys, doubtful, undone] =
             std::array::from_fn(|at| counts[at].saturating_sub(reported[at]));
+
         if slots > 0 {
             tracing::warn!(slots, "this node has taken over slots of members that it cannot reach");
         }
@@ -54,6 +56,7 @@ impl Coordination {
                 "other nodes have served the same slots as this one; the conflicts are settled"
             );
         }
+
         // Cap the count: a slot is counted twice if its next owner dies as well.
         let begun_empty = begun_empty.min(self.coordinator.table().slots().into());
         let problems = &self.node.cluster.problems;

@@ -68,11 +68,13 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut merges: mpsc::Rece
                     into = %winner.facts.id,
                     "this node's cluster merges into another: the node drops its keys, and starts again"
                 );
+
                 let me = node.cluster.identity;
                 let view = net.view();
                 let others = view.live().map(|member| member.info.identity).filter(|identity| *identity != me);
                 net.links.send_all(others, &Control::Yield(Box::new(winner.clone())));
                 sleep(MERGE_MESSAGE_DELAY).await;
+
                 node.cluster.control.record_winner(winner);
                 return node.shutdown.cancel();
             }
@@ -98,6 +100,7 @@ fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
             }
         });
     }
+
     node.cluster.replication_stats.add(ReplicationCount::OutdatedKeys, keys as u64);
     node.cluster.problems.raise_loss(
         DataLossKind::DoubtfulKeys,
@@ -105,6 +108,7 @@ fn delete_outdated_keys(node: &Node, outdated: &OutdatedKeys) -> Vec<u16> {
         "keys were deleted, because a cluster that merges into this one may have replaced them",
         "expect more loads",
     );
+
     if keys > 0 {
         node.hub.tracking.invalidate_after_unreported_changes();
     }
@@ -123,6 +127,7 @@ pub(super) fn switch_to_winning_cluster(
 ) -> io::Result<()> {
     let settings = node.settings.load();
     let credentials = Credentials::new(node.cluster.identity, &settings.cluster.name, &settings.cluster.secret, admits);
+
     let changes_of = |slot| {
         (slot, node.store.with_slot_control(slot, |control| control.changes_for_other_cluster(clock::boot_ms())))
     };
@@ -133,6 +138,7 @@ pub(super) fn switch_to_winning_cluster(
         winner,
         &credentials,
     ));
+
     if !left.is_empty() {
         tracing::error!(
             slots = left.len(),
@@ -140,6 +146,7 @@ pub(super) fn switch_to_winning_cluster(
              deleted here; FLUSHDB removes them"
         );
     }
+
     let path = saved::file_name(settings.bus_addrs().first().map_or(0, |addr| addr.port()));
     let members = winner.members.iter().map(|info| SavedMember { info: info.clone(), seen_ms: clock::unix_ms() });
     let saved = SavedCluster {
@@ -149,10 +156,12 @@ pub(super) fn switch_to_winning_cluster(
         members: members.collect(),
         obstacles: Vec::new(),
     };
+
     // Without a `.cluster` file there is nothing to replace: the node will find the other cluster by its seeds.
     if !path.exists() {
         return Ok(());
     }
+
     fs::remove_file(saved::catalog_path(&path))
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     saved.write(&path)
@@ -177,6 +186,7 @@ async fn send_changes_to_winner(
             {
                 members = cluster.members;
             }
+
             let mut at = 0;
             while at < left.len() {
                 let mut count = 0;
@@ -188,8 +198,10 @@ async fn send_changes_to_winner(
                     left[at..].iter().take(SLOTS_PER_MESSAGE_MAX).take_while(has_room).cloned().collect();
                 let end = at + slots.len();
                 let len = left.len();
+
                 let answer = ask(Question::Outdate(OutdatedKeys { hash_seed, slots })).await;
                 let Ok((_, Answer::Outdated(done))) = answer else { break };
+
                 left.retain(|(slot, _)| !done.contains(slot));
                 at = end.saturating_sub(len - left.len());
                 if left.len() < len {
@@ -197,6 +209,7 @@ async fn send_changes_to_winner(
                 }
             }
         }
+
         sleep(MERGE_MESSAGE_DELAY).await;
     }
 }

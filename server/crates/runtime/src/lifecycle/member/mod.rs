@@ -146,14 +146,17 @@ pub(crate) fn start(
     let settings = node.settings.load();
     let stream_count = u16::try_from(settings.threads).unwrap_or(u16::MAX);
     let (replication, outlets) = Replication::new(node.clone(), stream_count);
+
     let saved = file.as_ref().and_then(|file| file.before.clone());
     let dir_id = file.as_ref().map(|_| saved.as_ref().and_then(|saved| saved.dir_id).unwrap_or(fastrand::u64(..)));
     let me = member_info(node, dir_id);
     saved.iter().for_each(|it| node.cluster.problems.obstacles.restore(&it.obstacles, it.facts.whole_databases));
+
     let catalog = node.cluster.catalog.clone();
     let whole_databases = settings.cluster.whole_databases;
     let nodes_expected = Some(settings.cluster.nodes_expected).filter(|_| !is_new);
     catalog.add_missed_stop(&last_run_files.missed_stop);
+
     let started = cluster_thread::start(Options {
         me: me.clone(),
         cluster_name: settings.cluster.name.clone(),
@@ -169,18 +172,22 @@ pub(crate) fn start(
         memory: Arc::new(MemoryMeter(node.memory.clone())),
         shutdown: node.shutdown.clone(),
     })?;
+
     keep_credentials_updated(node, &started.net);
     node.survey.set_links(started.net.links.clone());
     let dialler = BusDial { credentials: started.net.credentials.clone(), node: Arc::downgrade(node) };
     node.cluster.forwarding.set_dialler(Arc::new(dialler));
+
     if let Some(ClusterFile { path, before }) = file {
         let name = settings.cluster.name.clone();
         let problems = node.cluster.problems.clone();
         started.runtime.spawn(saved::keep_file_updated(started.net.clone(), me.clone(), name, path, before, problems));
     }
+
     started.runtime.spawn(threads::run_freeze_guard_heartbeat(node.clone()));
     started.runtime.spawn(scripts::run(node.clone(), started.net.clone(), started.scripts));
     started.runtime.spawn(merge::run(node.clone(), started.net.clone(), started.merges));
+
     let joined = *started.net.joined.borrow();
     let joined = joined.map(|joined| (joined, started.net.view()));
     let mut coordination =
@@ -189,6 +196,7 @@ pub(crate) fn start(
     if !coordination.has_entered || node.snapshots.is_loading() {
         coordination.publish_report_and_status(&mut Default::default(), &started.net);
     }
+
     let runtime = node.memory.build_metered_runtime()?;
     started.runtime.spawn(streams::spawn_stream_senders(
         replication.clone(),

@@ -57,12 +57,14 @@ impl Reports {
         if self.built_at.is_some_and(|built_at| built_at.elapsed() < interval) {
             return None;
         }
+
         self.built_at = Some(Instant::now());
         for (_, (report, _)) in self.latest.extract_if(|identity, _| !view.is_alive(identity)) {
             if report.has_dropped_changes {
                 node.store.changes().note_dropped_remotely();
             }
         }
+
         let report = own_report(node, replication);
         self.latest.insert(node.cluster.identity, (report, 0));
         self.publish_keys_of_others(node, view);
@@ -129,6 +131,7 @@ impl Reports {
         if self.latest.len() < 2 || !node.memory.evicts() || limits().any(|bytes| bytes == 0) {
             return;
         }
+
         let holders = |members: usize| members.min(node.settings.load().cluster.replicas + 1) as u128;
         let kept: u128 = reports().map(|report| u128::from(report.kept_bytes)).sum();
         let needed = kept * holders(self.latest.len() - 1) / holders(self.latest.len());
@@ -151,10 +154,12 @@ impl Reports {
             if report.memory_bytes_max == 0 {
                 return None;
             }
+
             let left = report.memory_bytes_max.saturating_sub(report.memory_bytes);
             free = free.saturating_add_unsigned(left);
             fullest = fullest.max(Some((report.memory_bytes, left)));
         }
+
         fullest
             .filter(|_| view.live().count() > 1)
             .map(|(used, left)| free.saturating_sub_unsigned(left.saturating_add(used)))

@@ -137,6 +137,7 @@ impl Coordination {
         if !self.restart.is_vacant {
             return;
         }
+
         // A node that leaves before it has served keeps its snapshot, unless the wait for members ends meanwhile.
         if self.departure.is_some() && self.node.snapshots.is_restarting() {
             self.update_member_wait();
@@ -144,10 +145,12 @@ impl Coordination {
                 return;
             }
         }
+
         // An offer says that slots are vacant. It could overtake their rows, and make a joiner claim them again.
         if self.restart.loading.is_none() && self.coordinator.table().is_complete() {
             return self.complete_restart();
         }
+
         let restart = &mut self.restart;
         // Send no `Offer` until a standalone `dump.rdb` is loaded. That file provides all slots, which an `Offer`
         // cannot express. A joining node waits for the missing offer, and so claims none of the slots meanwhile.
@@ -157,6 +160,7 @@ impl Coordination {
             restart.offered = Some(clock::instant());
             self.broadcast(RestartMessage::Offer(Box::new(self.restart.last_run_files.offer.clone())));
         }
+
         let restart = &mut self.restart;
         if let Some((slots, mut outcome)) = restart.loading.take() {
             match outcome.try_recv() {
@@ -165,6 +169,7 @@ impl Coordination {
             }
             return;
         }
+
         restart.offers.retain(|node, _| self.view.is_alive(node) || *node == self.node.cluster.identity);
         let is_member_wait_over = self.update_member_wait();
         if is_member_wait_over {
@@ -184,20 +189,24 @@ impl Coordination {
         let sources = RestoreSources::of(&self.restart.offers);
         let last_run_files = &mut self.restart.last_run_files;
         let has_all = last_run_files.has_standalone_dump_to_load();
+
         let share = |has_keys: bool| {
             let is_mine = |slot| if has_all { has_keys } else { sources.claimant(slot) == Some((me, has_keys)) };
             SlotBits::from_predicate(|slot| slot < table.slots() && table.owner(slot).is_none() && is_mine(slot))
         };
         let filled = share(true);
         let empty = share(false);
+
         let Some(found) = last_run_files.snapshot.take_if(|_| filled.iter().next().is_some()) else {
             return self.claim_vacant_slots(
                 &SlotBits::from_predicate(|slot| filled.contains(slot) || empty.contains(slot)),
                 false,
             );
         };
+
         self.restart.has_loaded = found.load_scope() == LoadScope::Once;
         self.node.snapshots.publish_is_loading(true);
+
         let node = self.node.clone();
         let slots = filled.clone();
         let (done, outcome) = oneshot::channel();
@@ -229,6 +238,7 @@ impl Coordination {
         for refusal in last_run_files.refusals.drain(..) {
             problems.raise_loss(DataLossKind::RefusedSnapshots, 1, &refusal, REFUSED_SNAPSHOT_HINT);
         }
+
         let was_keeping_keys = !self.restart.is_founder
             && (!last_run_files.is_alone || files::stop_snapshot_path(&self.node.settings.load()).is_some());
         if count > 0 {
@@ -237,9 +247,11 @@ impl Coordination {
         if count == 0 || self.node.snapshots.is_restarting() {
             return;
         }
+
         if was_keeping_keys && !has_keys {
             self.report_empty_slots(slots);
         }
+
         let founding = match has_keys {
             _ if self.restart.is_founder => FirstClaimKind::First,
             true => FirstClaimKind::Restored,
@@ -276,11 +288,13 @@ impl Coordination {
         self.node.snapshots.publish_awaits_members(false);
         self.node.snapshots.publish_lacks_nodes(false);
         self.discard_snapshot_if_outdated(false);
+
         // Report an unusable snapshot as a problem, not as data loss. Every slot has an owner by now, so other members
         // have the snapshot's keys, or have already reported their loss.
         for refusal in self.restart.last_run_files.refusals.drain(..) {
             self.node.cluster.problems.raise(problems::ONE_TIME_PROBLEM_TTL, refusal, REFUSED_SNAPSHOT_HINT);
         }
+
         self.begin_serving();
         if self.node.snapshots.end_loading() {
             logging::log_ready(&self.node.settings.load());
@@ -300,6 +314,7 @@ impl Coordination {
         let is_cut_off = !self.view.has_quorum();
         let (cluster, Some(run), _) = node.cluster.control.membership()? else { return None };
         let mut recorded = self.restart.recorded.clone().try_lock_owned().ok()?;
+
         let serves = !node.snapshots.is_restarting() && !self.stop.has_stopped_serving();
         (serves && *recorded != Some((run, is_cut_off))).then_some(move || {
             let _alone = node.snapshots.lock_run_file();
@@ -307,6 +322,7 @@ impl Coordination {
             if node.shutdown.is_cancelled() {
                 return;
             }
+
             match (LastRun { cluster, run, is_cut_off, ended: None }).write(&node.settings.load()) {
                 Ok(()) => *recorded = Some((run, is_cut_off)),
                 Err(failure) => node.cluster.problems.raise(
@@ -324,14 +340,17 @@ impl Coordination {
         if !self.node.snapshots.end_restart() {
             return;
         }
+
         // Write the `.run` file synchronously before serving. Later updates run in the background.
         self.run_file_update_job().into_iter().for_each(|job| job());
+
         let node = self.node.clone();
         let remove = move || {
             let _no_save = node.snapshots.lock_snapshot_file();
             files::remove_stop_snapshot(&node.settings.load())
                 .map_err(|error| format!("cannot delete the snapshot of the last stop: {error}"))
         };
+
         if self.restart.recorded.try_lock().is_ok_and(|recorded| recorded.is_some()) {
             // Delete in the background, which takes a moment for a large file. The `.run` file already marks the
             // snapshot as outdated.
@@ -385,6 +404,7 @@ fn load_slots_from_snapshot(node: &Arc<Node>, found: &FoundSnapshot, slots: &Slo
         }
         return true;
     };
+
     let failure = format!("cannot load {}: {error}", found.path.display());
     if node.shutdown.is_cancelled() {
         tracing::info!("{} stays for the next start", found.path.display());

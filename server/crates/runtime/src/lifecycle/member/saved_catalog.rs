@@ -51,15 +51,18 @@ fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
     let unreadable = |error: &dyn Display| {
         format!("cannot read {path}: {error}; without this file the node starts with its configured users")
     };
+
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(&error)),
     };
+
     let VersionHeader { cluster_version } = serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?;
     // Accept a saved version that is too low for this program, because the cluster may have been upgraded since.
     version::check_compatible(cluster_version.max(versions.0), versions)
         .map_err(|reason| format!("{path}: {reason}"))?;
+
     serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))
 }
 
@@ -76,12 +79,15 @@ impl CatalogFile {
             let _ = fs::remove_file(&path);
             return Ok(Self { path, written: None, remembered: None });
         };
+
         let written = read(&path, settings.cluster.versions)?;
         let changes = written.as_ref().map(|content| content.changes.clone()).unwrap_or_default();
+
         let now = explicitly_configured_items(settings);
         let before = written.as_ref().map_or(&now, |content| &content.configured);
         let edited = before.iter().chain(&now).filter(|named| before.contains(named) != now.contains(named));
         let edited = edited.map(|(item, _)| item.clone()).collect();
+
         Ok(Self { path, written, remembered: Some(SavedCatalog { cluster: cluster.facts.id, changes, edited }) })
     }
 
@@ -116,6 +122,7 @@ impl CatalogFile {
                     self.path
                 );
             }
+
             if is_last {
                 return;
             }
@@ -133,11 +140,13 @@ impl CatalogFile {
         if !is_known || is_default && self.written.is_none() {
             return Ok(());
         }
+
         let unapplied =
             self.written.as_ref().filter(|_| !shared.is_founder() && shared.read(Catalog::has_pending_config));
         let configured = unapplied.map_or(configured, |old| old.configured.clone());
         let cluster_version = cluster_version_in(changes.iter()).unwrap_or(version::FIRST_VERSION);
         let content = Content { cluster_version, configured, changes };
+
         if self.written.as_ref() != Some(&content) {
             let path = self.path.clone();
             let text = serde_json::to_string_pretty(&content)?;

@@ -27,6 +27,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
         let others = view.live().map(|member| member.info.identity).filter(|other| *other != node.cluster.identity);
         net.links.send_all(others, &message);
     };
+
     let mut busy_until = HashMap::<Identity, Instant>::new();
     let mut ticks = node.activity.ticks(TICK);
     loop {
@@ -46,6 +47,7 @@ pub(super) async fn run(node: Arc<Node>, net: ClusterNet, mut messages: mpsc::Re
                 busy_until.retain(|_, until| *until > Instant::now());
             }
         }
+
         if !busy_until.is_empty() {
             node.stay_awake();
         }

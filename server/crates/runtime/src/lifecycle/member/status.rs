@@ -92,16 +92,19 @@ impl StatusPublisher {
         if age < INTERVAL_MIN || is_about_to_serve {
             return;
         }
+
         let shown_versions =
             (coordinator.table().digest(), view.version, coordinator.placement().map_or(0, Placement::number));
         if shown_versions == self.shown_versions && age < INTERVAL_MAX {
             return;
         }
+
         let is_known = shown_versions == self.shown_versions && self.slots.are_settled;
         (self.shown_versions, self.built_at) = (shown_versions, Some(Instant::now()));
         if !is_known {
             self.slots = SlotSummary::from_slot_table(view, coordinator);
         }
+
         self.log_unowned_slots();
         if coordinator.lacks_witnesses() {
             node.cluster.problems.raise(
@@ -120,9 +123,11 @@ impl StatusPublisher {
 
         // The store divides cluster-wide limits by the number of owners.
         node.store.set_owner_count(status.members.iter().filter(|member| member.slots_owned > 0).count() as u32);
+
         let settings = node.settings.load();
         let master = sentinel::usable_members_master_first(&status, &settings).first().map(|(_, addr)| addr.clone());
         node.cluster.status.publish(status);
+
         if let Some(new) = master
             && let Some(old) = self.master.replace(new.clone()).filter(|old| *old != new)
         {
@@ -165,13 +170,16 @@ impl StatusPublisher {
             // The node is still looking for its cluster.
             return ClusterStatus { is_warm: false, is_settled: false, ..alone };
         }
+
         let progress = self.slots.progress;
         let rebalancing = self.update_rebalancing_progress(node, progress.copying, progress.owned + progress.copied);
+
         let places = member_indexes(view);
         self.first_seen_ms.retain(|identity, _| places.contains_key(identity));
         let live: Vec<_> = view.live().map(|member| &member.info).collect();
         let weights: HashMap<_, _> =
             live.iter().map(|info| info.identity).zip(memory::effective_weights(&live)).collect();
+
         let mut members: Vec<MemberStatus> = Vec::new();
         for ((member, standing), share) in view.standings().zip(&self.slots.shares) {
             self.first_seen_ms.entry(member.info.identity).or_insert(now_ms);
@@ -201,6 +209,7 @@ impl StatusPublisher {
             reports.fill_member_status(&member.info.identity, &mut shown);
             members.push(shown);
         }
+
         let takeovers = progress.failovers;
         self.has_been_warm |= progress.is_warm;
         ClusterStatus {
@@ -241,6 +250,7 @@ impl StatusPublisher {
             }
             return Rebalancing::default();
         }
+
         let placement = self.shown_versions.2;
         let begun = self.rebalancing.get_or_insert(RebalanceStart { at: Instant::now(), slots: slots_left, placement });
         // Restart the total of slots to move when a new placement arrives. The old total may be far too high: until
@@ -248,6 +258,7 @@ impl StatusPublisher {
         let is_same = std::mem::replace(&mut begun.placement, placement) == placement;
         begun.slots = if is_same { begun.slots.max(slots_left) } else { slots_left };
         let slots_done = begun.slots - slots_left;
+
         // Slots are assumed to have about the same size.
         let key_bytes = node.memory.used_bytes().saturating_sub(node.startup_bytes());
         let slot_bytes = key_bytes.checked_div(held as u64).unwrap_or(0);
@@ -306,6 +317,7 @@ fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &m
     let survey = coordinator.placement_diff();
     let places: Vec<Option<u16>> = survey.nodes().iter().map(|node| places.get(node).copied()).collect();
     let place_of = |node: u32| places.get(node as usize).copied().flatten();
+
     let mut ranges: Vec<SlotRange> = Vec::new();
     let mut replicas: Vec<u16> = Vec::new();
     for slot in 0..SLOTS {
@@ -313,19 +325,23 @@ fn ranges(coordinator: &Coordinator, places: &HashMap<Identity, u16>, shares: &m
         let owner = nodes.next().and_then(place_of);
         replicas.clear();
         replicas.extend(nodes.filter_map(place_of));
+
         if let Some(owner) = owner {
             shares[usize::from(owner)].owned += 1;
         }
         replicas.iter().for_each(|copy| shares[usize::from(*copy)].copied += 1);
+
         match ranges.last_mut() {
             Some(range) if range.owner == owner && range.replicas == replicas => range.last = slot,
             _ => ranges.push(SlotRange { first: slot, last: slot, owner, replicas: replicas.clone() }),
         }
+
         let planned = survey.planned_holders(slot).chain(survey.current_holders(slot)).next();
         if let Some(place) = planned.and_then(place_of) {
             shares[usize::from(place)].planned += 1;
         }
     }
+
     ranges
 }
 

@@ -89,6 +89,7 @@ impl Coordination {
         let me = self.node.cluster.identity;
         let now = clock::instant();
         let (step, began) = *self.stop.step.get_or_insert((Step::Settling, now));
+
         let others = || self.view.live().map(|member| member.info.identity).filter(|node| *node != me);
         let have_parked =
             others().all(|node| self.stop.ready_members.get(&node).is_some_and(|(_, is_parked)| *is_parked));
@@ -98,17 +99,21 @@ impl Coordination {
             Step::Draining => (self.replication.lag(clock::unix_ms()).bytes == 0, Some(Step::Parked)),
             Step::Parked => (have_parked && clock::since(began) >= LINGER_AFTER_PARKING, None),
         };
+
         if self.stop.sent.is_none_or(|at| clock::since(at) >= RESEND_INTERVAL) && self.broadcast_stop_step(step) {
             self.stop.sent = Some(now);
         }
+
         // In the last step wait three timeouts: another node may spend one on each earlier step.
         if !is_done && clock::since(began) < STEP_TIMEOUT * if step == Step::Parked { 3 } else { 1 } {
             return false;
         }
+
         let Some(next) = next else {
             self.record_stop_outcome(have_parked);
             return true;
         };
+
         (self.stop.step, self.stop.sent) = (Some((next, now)), None);
         if next == Step::Draining {
             tracing::info!("all members are stopping, so this node serves no more");
@@ -132,6 +137,7 @@ impl Coordination {
                     .map(|slot| Some((slot, self.storage.local_data_state(slot)?)))
                     .collect();
                 let Some(held) = held else { return false };
+
                 let is_own = |slot, data| data == Data::Own && !self.coordinator.is_disputed(slot);
                 let own = held.into_iter().filter(|(slot, held)| is_own(*slot, held.data));
                 self.broadcast(RestartMessage::Parked(own.map(|(slot, held)| (slot, held.at)).collect()));
@@ -150,12 +156,14 @@ impl Coordination {
         {
             return tracing::warn!("this node saves no snapshot, because {doubt}");
         }
+
         self.node.cluster.routing.mark_cluster_stopped();
         let me = self.view.get(&self.node.cluster.identity).and_then(|me| NodeRun::of(&me.info));
         let ClusterStop { ready_members, ended, positions, .. } = &self.stop;
         let runs = |parked: bool| {
             ready_members.values().filter_map(move |(run, is_parked)| run.filter(|_| *is_parked == parked))
         };
+
         let stopped = Stopped {
             members: runs(true).chain(me).collect(),
             absent: runs(false).chain(ended.iter().flatten().copied()).collect(),

@@ -29,6 +29,7 @@ pub(super) fn incoming_stream_handler(replication: &Arc<Replication>, workers: &
     let replication = replication.clone();
     let workers = workers.clone();
     let passed_on = Arc::new(Semaphore::new(RELAYED_CONNECTIONS_MAX));
+
     Arc::new(move |peer: Peer, stream: DetachedStream, credentials: &Arc<Credentials>| match peer.purpose {
         Purpose::Replicate { stream: number, session, .. } => {
             let receiving = receive(replication.clone(), peer.identity, (number, session), stream);
@@ -43,6 +44,7 @@ pub(super) fn incoming_stream_handler(replication: &Arc<Replication>, workers: &
             let Ok(permit) = passed_on.clone().try_acquire_owned() else {
                 return tracing::debug!(peer = ?peer.identity, "this node passes on too many connections already");
             };
+
             let passing_on = relay_connection(replication.clone(), stream, to, credentials.clone());
             let workers = workers.clone();
             let with_permit = async move {
@@ -70,6 +72,7 @@ async fn relay_connection(
     let shutdown = replication.node.shutdown.clone();
     let member = routing.index_of(&to).and_then(|index| routing.peer(index)).filter(|peer| !peer.is_dead);
     let Some(member) = member else { return };
+
     let passing_on =
         async { relay::relay_connection(stream.attach_as_raw_tcp()?, member.addrs.bus, &credentials).await };
     tokio::select! {
@@ -122,12 +125,14 @@ async fn connect(
     let routing = &replication.node.cluster.routing;
     let peer = routing.index_of(&outgoing.to).and_then(|index| routing.peer(index));
     let Some(peer) = peer else { return Err(DialError::Timeout) };
+
     let purpose = Purpose::Replicate {
         stream: outgoing.stream,
         streams: replication.stream_count(),
         session: outgoing.session,
         first: 0,
     };
+
     let others = routing.bus_addrs_except(&outgoing.to);
     let dialled = relay::dial_member(peer.addrs.bus, &credentials, purpose, outgoing.to, others);
     dialled.await.map(|(stream, _)| stream)

@@ -32,6 +32,7 @@ impl Coordination {
     ) {
         let node = self.node.clone();
         let mut statuses = StatusPublisher::default();
+
         if !self.has_entered {
             let joined = tokio::select! {
                 () = node.shutdown.cancelled() => return,
@@ -42,9 +43,11 @@ impl Coordination {
             let Some(joined) = joined else { return };
             self.enter_cluster(joined, net.view());
         }
+
         let mut tick = node.activity.ticks(TICK);
         loop {
             self.execute_outputs(&net).await;
+
             // Update the node's memory count with what this thread has allocated and freed. That normally happens when
             // the thread goes idle, but a busy coordinator may not do so for seconds. Meanwhile it frees memory that
             // other threads have allocated, so the count would be too high.
@@ -52,6 +55,7 @@ impl Coordination {
             if node.shutdown.is_cancelled() {
                 return;
             }
+
             tokio::select! {
                 () = node.shutdown.cancelled() => return,
                 Ok(()) = net.view.changed() => self.view_changed(net.view()),
@@ -133,6 +137,7 @@ pub(super) async fn run_freeze_guard_heartbeat(node: Arc<Node>) {
             node.block_while_withdrawn();
         }
         node.record_freeze_guard_heartbeat();
+
         // Heartbeats may be rare on an idle node without other members, because its freeze guard is off. When a member
         // joins, the node is woken before the guard is turned on.
         if node.activity.is_idle() && !node.cluster.routing.is_clustered() {

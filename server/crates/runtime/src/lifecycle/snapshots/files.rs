@@ -101,15 +101,18 @@ pub(crate) fn lock_and_adopt_dir(settings: &Settings) -> Option<File> {
     settings.bus_addrs().first().filter(|addr| addr.port() != 0)?;
     let own = node_file_path(settings, "cluster")?;
     let dir = File::open(&settings.dir).ok()?;
+
     if !own.exists()
         && dir.try_lock().is_ok()
         && let Err(error) = adopt_previous_nodes_files(settings, &own)
     {
         tracing::warn!("cannot take over the files of the node that had this dir: {error}");
     }
+
     for path in snapshots_of_other_ports(settings) {
         tracing::warn!("{} is not loaded: it is for a node with another port", path.display());
     }
+
     // Retry, because another starting node may hold the exclusive lock for a moment. Give up soon, because another
     // program may hold it forever.
     let is_locked = |_| dir.try_lock_shared().inspect_err(|_| std::thread::sleep(LOCK_PAUSE)).is_ok();
@@ -210,12 +213,14 @@ impl LastRunFiles {
         if !settings.cluster.has_own_process {
             return Ok(last_run_files);
         }
+
         let last = node_file_path(settings, "run").and_then(|path| LastRun::read(&path));
         if let Some(LastRun { run, is_cut_off, ended, .. }) =
             last.filter(|last| Some(last.cluster) == last_run_files.cluster)
         {
             (last_run_files.offer.served, last_run_files.offer.was_cut_off) = (Some(run), is_cut_off);
             let (at_ms, stayed) = ended.unwrap_or_default();
+
             // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
             // back, and count for the quorum. A stop before this node has served leaves its `.run` file as it was, so
             // the members of that stop are later runs of those in the file.
@@ -223,16 +228,19 @@ impl LastRunFiles {
             for SavedMember { info, .. } in before.iter_mut().flat_map(|before| &mut before.members) {
                 info.is_leaving &= !NodeRun::of(info).is_some_and(has_stayed);
             }
+
             if stayed.contains(&run) {
                 last_run_files.stopped_with.clone_from(&stayed);
             }
             last_run_files.offer.stayed = if is_young_enough_to_restore(settings, at_ms) { stayed } else { Vec::new() };
         }
+
         let modified = |path: &PathBuf| disk::metadata(path).ok().map(|file| file.modified_us);
         let dump = dump_path(settings);
         if let Some(stop) = node_file_path(settings, "rdb").filter(|stop| disk::exists(stop)) {
             let has_successor = is_alone && modified(&dump) > modified(&stop);
             last_run_files.accept_or_refuse_snapshot(settings, &stop, has_successor)?;
+
             // If this node stopped without a quorum, it is the one that was away, and the others' keys are current.
             let Offer { snapshot, was_cut_off, .. } = &last_run_files.offer;
             if let (Some(header), Some(before), false) = (snapshot, before, was_cut_off) {
@@ -241,6 +249,7 @@ impl LastRunFiles {
                 let missed = known.filter(|info| info.identity.generation < header.saved_ms && !took_part(info.dir_id));
                 last_run_files.missed_stop = missed.map(|info| info.identity).collect();
             }
+
             if !has_successor {
                 if is_alone && disk::exists(&dump) {
                     tracing::warn!("{} is not loaded, because {} is newer", dump.display(), stop.display());
@@ -248,6 +257,7 @@ impl LastRunFiles {
                 return Ok(last_run_files);
             }
         }
+
         if disk::exists(&dump) {
             let is_newer = |path: &PathBuf| is_alone && modified(path) > modified(&dump);
             if let Some(other) = snapshots_of_other_ports(settings).into_iter().find(is_newer) {
@@ -258,6 +268,7 @@ impl LastRunFiles {
                      flags, or 'touch {dump}' to load the older keys"
                 ));
             }
+
             last_run_files.accept_or_refuse_snapshot(
                 settings,
                 &dump,
@@ -286,6 +297,7 @@ impl LastRunFiles {
             Ok(None) if !is_dump => Err("it was not written at a stop".to_owned()),
             read => read.map_err(|error| error.to_string()),
         };
+
         let header = match header {
             Ok(header) => header.map(|header| SnapshotHeader { is_of_stop: header.is_of_stop && !is_dump, ..header }),
             Err(reason) if is_required => return Err(format!("cannot load {}: {reason}", path.display())),
@@ -294,6 +306,7 @@ impl LastRunFiles {
                 return Ok(());
             }
         };
+
         let mut file = proof::SnapshotFile {
             is_too_old: header.as_ref().is_some_and(|header| !is_young_enough_to_restore(settings, header.saved_ms)),
             header,
@@ -301,6 +314,7 @@ impl LastRunFiles {
             is_node_alone: self.is_alone,
             has_save_points: !settings.snapshots.points.is_empty(),
         };
+
         match judge_freshness(FreshnessEvidence::Saved {
             file: &file,
             cluster: self.cluster,
@@ -410,6 +424,7 @@ mod tests {
         disk::simulated::mount(Some(disk.clone()));
         settings.cluster.has_own_process = true;
         settings.cluster.configured.push("dir");
+
         for (generation, ended) in [(10, Some((1_000, Vec::new()))), (11, None)] {
             let run = NodeRun { dir_id: 1, generation };
             LastRun { cluster: ClusterId(1), run, is_cut_off: false, ended }.write(&settings).unwrap();
@@ -417,6 +432,7 @@ mod tests {
             disk.lose_power();
             assert_eq!(LastRun::read_recorded_run(&settings), Some(run));
         }
+
         disk::simulated::mount(None);
     }
 
@@ -427,15 +443,18 @@ mod tests {
         settings.dir = dir.path().display().to_string();
         settings.cluster.has_own_process = true;
         settings.cluster.configured.push("dir");
+
         let cluster = ClusterId(1);
         let run = |dir_id| NodeRun { dir_id, generation: 10 };
         LastRun { cluster, run: run(1), is_cut_off: false, ended: Some((0, vec![run(2)])) }.write(&settings).unwrap();
+
         for (dir_id, generation, is_expected) in [(2, 10, true), (2, 11, true), (2, 9, false), (3, 10, false)] {
             let info = MemberInfo { dir_id: Some(dir_id), is_leaving: true, ..info(2, generation) };
             let facts = ClusterFacts { id: cluster, hash_seed: 0, whole_databases: WholeDatabases::ALL_BUT_DB_0 };
             let members = vec![SavedMember { info, seen_ms: 0 }];
             let before = SavedCluster { name: String::new(), facts, dir_id: Some(1), members, obstacles: Vec::new() };
             let mut file = ClusterFile { path: PathBuf::new(), before: Some(before) };
+
             LastRunFiles::find(&settings, Some(&mut file)).unwrap();
             assert_eq!(file.before.unwrap().members[0].info.is_leaving, !is_expected, "{dir_id} {generation}");
         }

@@ -117,6 +117,7 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
     let age_s = clock::unix_us().saturating_sub(modified_us) / 1_000_000;
     tracing::info!("loading {path}, which has {} and is {age_s} s old", human_size(len));
     node.snapshots.begin_file(len);
+
     let command_context =
         CommandContext { role: ExpiryRole::Replica, ..CommandContext::background_at(clock::unix_ms()) };
     let options = Options { access_policy: settings.access_policy(), ..Options::default() };
@@ -133,15 +134,18 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
         is_compression_helpful: true,
         counts: Counts::default(),
     };
+
     let mut source = ProgressReader { file, node, path: &found.path, logged_at: began };
     file::read(&mut source, &settings.encoding, |record| loader.load_record(record))?;
     (0..SHARDS).for_each(|shard| node.store.lock(shard).shrink_tables());
     node.memory.raise_limit_for_uncompressed_keys(&node.store);
+
     let Counts { loaded, expired, left_out, libraries } = loader.counts;
     for text in &libraries {
         let names = load_libraries(node, &[text], None, true).map_err(|error| LoadError::Library(error.to_string()))?;
         names.into_iter().for_each(|name| node.cluster.catalog.record_code_change((Kind::Library, name), Some(text)));
     }
+
     if left_out > 0 {
         node.cluster.problems.raise_loss(
             DataLossKind::RefusedSnapshots,
@@ -153,6 +157,7 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
             files::set_stop_snapshot_aside(&settings);
         }
     }
+
     let state = &mut *node.snapshots.state();
     (state.loaded_keys, state.expired_keys) = (loaded, expired);
     tracing::info!(keys = loaded, expired, took_ms = began.elapsed().as_millis() as u64, "{path} is loaded");
@@ -261,6 +266,7 @@ impl Loader<'_> {
         let now_ms = self.ks.now_ms();
         self.ks.select_db(db);
         let key = self.ks.key(name);
+
         let is_named =
             || self.settings.snapshots.restore_prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()));
         let is_wanted =
@@ -268,10 +274,12 @@ impl Loader<'_> {
         if !self.slots.contains(key.slot) || !is_wanted {
             return Ok(());
         }
+
         if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
             self.counts.expired += 1;
             return Ok(());
         }
+
         let is_long = matches!(&value, RestoredValue::String(bytes) if bytes.len() > LONG_STRING_LEN);
         let is_full = self.counts.left_out > 0
             || (is_long || self.counts.loaded.is_multiple_of(KEYS_PER_MEMORY_CHECK)) && !self.has_room(name)?;
@@ -279,6 +287,7 @@ impl Loader<'_> {
             self.counts.left_out += 1;
             return Ok(());
         }
+
         let mut ttl = deadline_ms.map_or(Ttl::Clear, Ttl::At);
         // Mark values that the shield protects as possibly stale, so that their first reader reloads them from the
         // origin. Applications could not invalidate them while the cache was down.
@@ -286,6 +295,7 @@ impl Loader<'_> {
         if may_be_due && self.settings.shield.protecting_rule(db, name).is_some() {
             (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_DEFAULT_TTL_MS)));
         }
+
         self.ks.hold_shard(key.shard());
         if self.ks.shard_mut(key.shard()).role(key.slot) == Role::Nothing {
             self.ks.shard_mut(key.shard()).make_room_for(db, &key);
@@ -306,12 +316,14 @@ impl Loader<'_> {
         if !memory.is_limited() {
             return Ok(true);
         }
+
         memory.publish_thread_usage();
         while self.node.store.trim_small_queue() {}
         // Wait for compression: the file has uncompressed values, and may be several times as large as the memory.
         if self.is_compression_helpful || memory.compaction.may_free_memory() {
             self.is_compression_helpful = memory.await_compression();
         }
+
         match !policy_restricts_eviction(self.settings) {
             true => Ok(!memory.exceeds_limit_by_one_nth(64)),
             false if !memory.exceeds_limit_by_one_nth(8) => Ok(true),

@@ -54,6 +54,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run(node: Arc<Node>) {
     // A process that was killed during a save may have left its temporary file.
     let _ = fs::remove_file(temporary_path(&node.settings.load()));
+
     let mut ticks = node.activity.ticks(SAVE_POINT_CHECK_INTERVAL);
     loop {
         if is_save_due(&node) {
@@ -61,6 +62,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             // The only possible error is a panic, which is already logged.
             let _ = tokio::task::spawn_blocking(move || save_dump(&node, false)).await;
         }
+
         tokio::select! {
             () = node.snapshots.wait_until_wanted() => {}
             () = ticks.tick() => {}
@@ -74,6 +76,7 @@ fn is_save_due(node: &Node) -> bool {
     let settings = node.settings.load();
     let changes = node.key_change_count();
     let state = node.snapshots.state();
+
     let since_s = clock::unix_ms().saturating_sub(state.saved_ms.unwrap_or(node.started_ms)) / 1000;
     let is_reached =
         |&(seconds, count): &(u64, u64)| since_s >= seconds && changes.abs_diff(state.saved_changes) >= count;
@@ -83,10 +86,12 @@ fn is_save_due(node: &Node) -> bool {
         state.took.unwrap_or_default() * SAVE_INTERVAL_TO_DURATION_RATIO
     };
     let is_due = settings.snapshots.points.iter().any(is_reached) && state.began.is_none_or(|at| at.elapsed() >= rest);
+
     if let Some(failure) = &state.failure {
         let remedy = "the last good snapshot is unchanged; correct that, or make room in 'dir', and try BGSAVE";
         node.cluster.problems.raise(problems::ONGOING_PROBLEM_TTL, failure.clone(), remedy);
     }
+
     (state.wanted > state.begun || is_due) && node.check_may_save().is_ok()
 }
 
@@ -100,6 +105,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
         let state = &mut *snapshots.state();
         (state.begun, state.began) = (state.begun + 1, Some(began));
     }
+
     let member = node.cluster.control.membership().filter(|_| node.cluster.routing.is_clustered());
     let header = member.map(|(cluster, _, members)| {
         let owned = SlotBits::from_predicate(|slot| node.cluster.routing.is_mine(slot));
@@ -113,6 +119,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
             owned,
         }
     });
+
     let path = files::dump_path(&node.settings.load());
     let saved = match member_sharing_dump_path(node) {
         Some(name) => {
@@ -120,6 +127,7 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
         }
         None => save(node, &path, header.as_ref(), is_last),
     };
+
     let state = &mut *snapshots.state();
     (state.ended, state.took, state.failure) = (state.begun, Some(began.elapsed()), saved.clone().err());
     if saved.is_ok() {
@@ -152,6 +160,7 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
     if snapshots.is_restarting() || node.cluster.control.winner().is_some() {
         return Ok(());
     }
+
     let (saves, parting, has_own_process) = {
         let _idle = snapshots.lock_snapshot_file();
         let mut state = snapshots.state();
@@ -163,10 +172,12 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
                 .is_some_and(|at_ms| clock::unix_ms() < at_ms + SAVE_POINT_CHECK_INTERVAL.as_millis() as u64);
         (state.saves_at_end, state.parting.take(), is_recent && state.saved_changes == node.key_change_count())
     };
+
     let is_alone = !node.cluster.routing.is_clustered();
     let has_dump = is_alone && saves.unwrap_or(!settings.snapshots.points.is_empty());
     let is_cut_off = matches!(&parting, Some(ClusterExit::Stopped(stopped)) if stopped.is_minority);
     let alone = || ClusterExit::Stopped(Stopped { members: Vec::from_iter(me), ..Stopped::default() });
+
     let (stayed, saved) = match parting.or(is_alone.then(alone)) {
         None => return Ok(()),
         Some(ClusterExit::Left(stayed)) => (stayed, Ok(())),
@@ -180,12 +191,14 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
                     "the keys are not saved: that needs --dir, and neither NOSAVE nor an empty 'save'"
                 );
             }
+
             let saved = path.map_or(Ok(()), |path| {
                 save(node, &path, Some(&shutdown_snapshot_header(node, cluster, &stopped)), true)
             });
             (stopped.members, saved)
         }
     };
+
     let _alone = snapshots.lock_run_file();
     // If another node with the same `dir` and port has written the `.run` file, delete the snapshot: the two nodes use
     // the same file names. Check only now, because that node may have started during the save.
@@ -198,6 +211,7 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
             files::remove_stop_snapshot(&settings).map_err(|error| format!("cannot delete the snapshot: {error}")),
         );
     }
+
     let last = me.map(|run| LastRun { cluster, run, is_cut_off, ended: Some((clock::unix_ms(), stayed)) });
     if let Some(Err(failure)) = last.map(|last| last.write(&settings)) {
         tracing::warn!("{failure}");
@@ -214,12 +228,14 @@ fn shutdown_snapshot_header(node: &Node, cluster: ClusterId, stopped: &Stopped) 
             matches!(control.role(), Role::Owner | Role::Parked) && !control.is_sealed()
         })
     });
+
     let is_in_sync = |slot| {
         store.with_slot_control(slot, |it| {
             it.role() == Role::Replica && Some(&it.position()) == stopped.positions.get(&slot)
         })
     };
     let held = SlotBits::from_predicate(|slot| owned.contains(slot) || is_in_sync(slot));
+
     let members = stopped.members.clone();
     let absent = stopped.absent.clone();
     SnapshotHeader { cluster, saved_ms: clock::unix_ms(), is_of_stop: true, members, absent, held, owned }
@@ -251,6 +267,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         let state = &mut *node.snapshots.state();
         state.fixed = state.begun;
     }
+
     let mut writer = Writer::begin(file, snapshot.has_field_deadlines.then_some(format))?;
     let mut records = RecordBuffer::default();
     let mut ahead = RecordBuffer::default();
@@ -259,6 +276,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
     if let Some(header) = header {
         records.push_aux(HEADER_AUX_FIELD, &serde_json::to_vec(header)?);
     }
+
     node.scripts.libraries.all().libraries().for_each(|library| records.push_library(&library.text));
     snapshot
         .sizes
@@ -266,8 +284,10 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         .enumerate()
         .filter(|(_, keys)| **keys > 0)
         .for_each(|(db, keys)| records.push_db_size(db, *keys));
+
     let total = snapshot.sizes.iter().sum::<usize>() as u64;
     node.snapshots.expect_keys(total);
+
     let mut unsynced = 0;
     let mut logged_at = Instant::now();
     let mut has_more = true;
@@ -276,18 +296,22 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
         while has_more && records.bytes_len() < WRITE_LEN {
             has_more = snapshot.step(&mut records).map_err(io::Error::other)?;
         }
+
         if !is_last && node.shutdown.is_cancelled() {
             return Err(io::Error::other("the node is shutting down"));
         }
+
         snapshot.take_saved_old_values(&mut ahead);
         unsynced += records.bytes_len() + ahead.bytes_len();
         writer.write(&mut records)?;
         writer.write(&mut std::mem::take(&mut ahead))?;
+
         node.memory.publish_thread_usage();
         node.snapshots.note_keys_saved(writer.key_count());
         if !is_last {
             std::thread::sleep(quota::rest_after(began.elapsed(), Priority::Required));
         }
+
         if unsynced >= BYTES_PER_FSYNC {
             unsynced = 0;
             file.sync()?;
@@ -297,6 +321,7 @@ fn write(node: &Node, file: &dyn WritableFile, header: Option<&SnapshotHeader>, 
             tracing::info!("saving: {} of {total} keys", writer.key_count());
         }
     }
+
     let keys = writer.key_count();
     writer.finish().map(|_| keys)
 }

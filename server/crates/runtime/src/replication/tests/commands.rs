@@ -81,6 +81,7 @@ fn replica_equals_its_owner_after_every_command() {
     let mut now_ms = NOW_MS;
     world.assign_slot_to_first_node(slot);
     world.replicate(slot, 0, 1);
+
     for (seed, family) in (0..3000).zip(PATTERNS_BY_TYPE.iter().cycle()) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut history = format!("seed {seed}");
@@ -88,18 +89,22 @@ fn replica_equals_its_owner_after_every_command() {
             world.lower_encoding_limits();
         }
         world.0[0].run_at(now_ms, "DEL {t}key0 {t}key1");
+
         for _ in 0..40 {
             now_ms += rng.u64(..3);
             let patterns: Vec<_> = if rng.u8(..5) == 0 { PATTERNS_FOR_ANY_TYPE } else { family }.split(", ").collect();
             let line = expand_pattern(patterns[rng.usize(..patterns.len())], &mut rng, now_ms);
+
             // Wrap the command in a transaction, so that a blocking command returns at once.
             for line in ["MULTI", &line, "EXEC"] {
                 world.0[0].run_at(now_ms, line);
             }
             history = format!("{history}; {line}");
+
             world.deliver_frames_and_acks(0, 1);
             world.assert_same(slot, 0, 1, &history);
         }
     }
+
     assert_eq!(world.0[0].drain_events(), []);
 }

@@ -20,13 +20,16 @@ fn routes_follow_the_orders() {
     let peer = |world: &World, at: usize, of: usize| {
         Route::Peer(world.0[at].node.cluster.routing.index_of(&world.id(of)).expect("a peer"))
     };
+
     assert_eq!((route(&world, 0), route(&world, 1)), (Route::Mine, peer(&world, 1, 0)));
     world.replicate(slot(), 0, 1);
     assert!(world.0[1].node.cluster.routing.is_replica(slot()));
+
     world.0[0].storage.execute_order(slot(), Order::Park);
     assert_eq!(route(&world, 0), Route::Parked);
     world.0[0].storage.execute_order(slot(), Order::Unpark);
     assert_eq!(route(&world, 0), Route::Mine);
+
     world.hand_off(slot(), 0, 1, &[]);
     assert_eq!((route(&world, 0), route(&world, 1)), (peer(&world, 0, 1), Route::Mine));
     assert!(world.0[0].node.cluster.routing.is_replica(slot()) && !world.0[1].node.cluster.routing.is_replica(slot()));
@@ -73,6 +76,7 @@ fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
     world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v PX 1000"));
     world.replicate(slot(), 0, 1);
+
     let sweep = |node: &TestNode| {
         let command_context = CommandContext::background_at(NOW_MS + 2000);
         let mut keyspace = Keyspace::new(&node.node.store, &NoObserver, command_context);
@@ -86,7 +90,9 @@ fn replicas_leave_expiry_to_their_owner_and_take_it_over_with_the_slot() {
             }
         }
     };
+
     assert_eq!((sweep(&world.0[1]), world.0[1].content(slot()).len()), (0, 1));
+
     world.hand_off(slot(), 0, 1, &[]);
     assert_eq!((sweep(&world.0[0]), sweep(&world.0[1])), (0, 1));
     world.deliver_all_frames();
@@ -113,13 +119,16 @@ fn a_replica_that_is_not_listed_yet_survives_news_of_an_older_row() {
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {SLOT_KEY} v"));
+
     let owner = world.id(0);
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot(), Order::Fill(replica));
     world.0[0].finish_slot_copies();
     world.deliver_all_frames();
+
     world.0[1].storage.execute_order(slot(), Order::Follow { epoch: 1, owner: Some(owner), is_replica: false });
     assert_eq!(world.0[1].content(slot()).len(), 1);
+
     world.0[0].storage.execute_order(slot(), Order::Stop(replica));
     world.deliver_all_frames();
     assert!(world.0[1].is_behind(slot()), "its owner says when it is none any more");
@@ -144,26 +153,32 @@ fn failover_continues_from_the_replicas_position() {
     world.assign_slot_to_first_node(slot());
     world.replicate(slot(), 0, 1);
     world.replicate(slot(), 0, 2);
+
     for _ in 0..5 {
         world.0[0].run(&format!("INCR {SLOT_KEY}"));
     }
     world.deliver_all_frames();
+
     world.0[0].run(&format!("INCR {SLOT_KEY}"));
     // The last write reaches only one replica before the owner dies.
     world.deliver_frames_and_acks(0, 1);
+
     let taker = world.id(1);
     let behind = world.id(2);
     let dead = world.id(0);
     assert!(world.0[1].position(slot()) > world.0[2].position(slot()));
+
     world.0[1]
         .storage
         .execute_order(slot(), Order::Own { epoch: 2, start: EpochStartData::Continued, replicas: vec![behind] });
     world.0[2].storage.execute_order(slot(), Order::Follow { epoch: 2, owner: Some(taker), is_replica: true });
     world.0[1].replication.close_streams_of_peer(&dead);
+
     assert_eq!(world.0[1].run(&format!("INCR {SLOT_KEY}")), ":7|");
     world.deliver_frames_and_acks(1, 2);
     assert_eq!(world.0[1].drain_events(), [(slot(), Event::Lost { epoch: 2, to: behind })]);
     assert!(world.0[2].is_behind(slot()), "a replica that stands at another position is none");
+
     world.0[2].storage.execute_order(slot(), Order::Discard);
     world.replicate(slot(), 1, 2);
     world.assert_same(slot(), 1, 2, "after it was made anew");
@@ -187,6 +202,7 @@ fn routes_that_changed_together_are_published_once() {
     let node = world.0[0].node.clone();
     let routing = &node.cluster.routing;
     let before = routing.change_count();
+
     world.0[0]
         .storage
         .execute_order(slot(), Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
@@ -194,6 +210,7 @@ fn routes_that_changed_together_are_published_once() {
         .storage
         .execute_order(slot() + 1, Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
     assert_eq!(routing.change_count(), before);
+
     world.0[0].storage.publish_routes();
     world.0[0].storage.publish_routes();
     assert_eq!(routing.change_count(), before + 1);
@@ -204,13 +221,16 @@ fn order_for_a_locked_shard_waits_and_delays_no_other() {
     let mut world = World::new(1, 1);
     let locked = slot();
     let free = (slot() + 1) % SLOTS;
+
     let node = world.0[0].node.clone();
     let guard = node.store.lock(usize::from(locked) % SHARDS);
     let storage = &mut world.0[0].storage;
     storage.execute_order(locked, Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
     storage.execute_order(free, Order::Own { epoch: 1, start: EpochStartData::Continued, replicas: Vec::new() });
+
     assert_eq!(storage.local_data_state(locked), None);
     assert_eq!(storage.local_data_state(free).map(|held| held.data), Some(Data::Own));
+
     drop(guard);
     storage.retry_deferred();
     assert_eq!(storage.local_data_state(locked).map(|held| held.data), Some(Data::Own));

@@ -136,19 +136,23 @@ fn large_collections_are_copied_in_pieces_while_they_change() {
         let slot = slot_of(b"{t}");
         let replica = world.id(1);
         world.0[0].storage.execute_order(slot, Order::Fill(replica));
+
         for _ in 0..1000 {
             if world.0[0].mover.step(0, NOW_MS) == Step::Idle {
                 break;
             }
+
             assert!(world.0[0].replication.get_or_open_stream(replica, slot).lag(0).bytes < 64 * 1024);
             (0..rng.u64(..=seed)).for_each(|_| write_to_a_collection(&mut world, &mut rng));
             world.deliver_all_frames();
+
             // During the copy the replica must have the whole list or none of it, because a failover could expose it.
             let mut ks = Keyspace::new(&world.0[1].node.store, &NoObserver, CommandContext::background_at(NOW_MS));
             let key = ks.key(b"{t}list");
             ks.hold_shard(key.shard());
             assert!(ks.read_collection::<List>(&key).unwrap().is_none_or(|list| list.len() > 5900));
         }
+
         assert_eq!(world.0[0].drain_events(), [(slot, Event::Synced { epoch: 1, to: replica })], "seed {seed}");
         world.assert_same(slot, 0, 1, &format!("seed {seed}"));
     }
@@ -160,11 +164,13 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
     let mut world = world_with_large_collections(1);
     let mut rng = fastrand::Rng::with_seed(1);
     let node = world.0[0].node.clone();
+
     let save = |between: &mut dyn FnMut()| {
         let mut ks = Keyspace::new(&node.store, &NoObserver, CommandContext::background_at(NOW_MS));
         let mut snapshot = ks.begin_snapshot(Format::Redis, usize::MAX, |_| true);
         let mut writer = Writer::begin(Vec::new(), Some(Format::Redis)).unwrap();
         let mut records = RecordBuffer::default();
+
         while snapshot.step(&mut records).unwrap() {
             if records.bytes_len() > 0 {
                 between();
@@ -173,6 +179,7 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
             snapshot.take_saved_old_values(&mut records);
             writer.write(&mut records).unwrap();
         }
+
         let mut saved = Vec::new();
         file::read(&mut &writer.finish().unwrap()[..], &Default::default(), |record| {
             let Record::Key { key, deadline_ms, value, .. } = record else { panic!("{record:?}") };
@@ -183,6 +190,7 @@ fn large_collections_are_saved_in_pieces_as_they_were() {
         saved.sort();
         saved
     };
+
     let mut steps = 0;
     assert!(save(&mut || steps += 1).len() == 8 && steps > 8);
     for _ in 0..3 {

@@ -23,10 +23,12 @@ fn connect_with_byte_limits(world: &World, len_max: fn(u64) -> u64) -> Arc<Atomi
     let owner = world.id(0);
     let receiver = world.0[1].replication.clone();
     let connections = Arc::new(AtomicU64::new(0));
+
     for stream in world.0[0].replication.streams() {
         let receiver = receiver.clone();
         let connections = connections.clone();
         let named = (stream.stream, stream.session);
+
         let dial = move |_| {
             let (near, far) = io::duplex(4096);
             let receiver = receiver.clone();
@@ -39,6 +41,7 @@ fn connect_with_byte_limits(world: &World, len_max: fn(u64) -> u64) -> Arc<Atomi
         };
         tokio::spawn(link::send_with_reconnect(world.0[0].replication.clone(), stream, dial));
     }
+
     connections
 }
 
@@ -48,16 +51,19 @@ async fn a_stream_survives_connections_that_break() {
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot);
     world.0[0].run("SET {t}a 1");
+
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot, Order::Fill(replica));
     world.0[0].finish_slot_copies();
     let connections = connect_with_byte_limits(&world, |before| EXTRA_BYTES_PER_CONNECTION * (1 + before));
+
     // Time is virtual here: it advances only while all tasks are idle.
     for number in 0..50 {
         world.0[0].run(&format!("SET {{t}}{number} {}", "v".repeat(3000)));
         sleep(Duration::from_millis(17)).await;
     }
     sleep(Duration::from_secs(60)).await;
+
     assert!(connections.load(Ordering::Relaxed) > 5, "{connections:?}");
     world.assert_same(slot, 0, 1, "after many connections");
     assert_eq!(world.0[0].drain_events(), [(slot, Event::Synced { epoch: 1, to: replica })]);

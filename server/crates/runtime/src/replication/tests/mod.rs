@@ -68,9 +68,11 @@ impl TestNode {
         let node = Node::new(Settings { ttl_jitter_percent: 0, ..Settings::default() });
         node.cluster.routing.set_clustered(true);
         assert!(node.store.reseed(7, Default::default()));
+
         let (replication, outlets) = Replication::new(node.clone(), 2);
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let session = Session::logged_in(node.clients.register(addr, addr, -1, NOW_MS));
+
         Self {
             storage: NodeStorage::with_clock(replication.clone(), || NOW_MS),
             mover: Mover::new(replication.clone(), NOW_MS),
@@ -179,9 +181,11 @@ impl World {
             if stream.to != replica {
                 continue;
             }
+
             let mut frames = Vec::new();
             stream.take_frames(&mut frames, usize::MAX);
             moved += frames.len();
+
             let mut acks = Vec::new();
             let receiver = &mut self.0[to];
             let applier = receiver
@@ -191,6 +195,7 @@ impl World {
             for frame in &frames {
                 applier.apply(&frame.bytes, &mut acks).expect("a frame");
             }
+
             put_ack(&mut acks, &Ack::Applied { position: applier.applied_position() });
             if is_answered {
                 self.0[from].replication.on_acks(&stream, &acks).expect("answers");
@@ -223,6 +228,7 @@ impl World {
             if stream.to == replica {
                 // These frames are lost on the way.
                 stream.take_frames(&mut Vec::new(), usize::MAX);
+
                 let mut first = Vec::new();
                 let applier = self.0[to].appliers.get(&(owner, stream.stream));
                 applier.into_iter().for_each(|applier| applier.append_earlier_refusals(&mut first));
@@ -238,11 +244,13 @@ impl World {
         self.0[from].storage.execute_order(slot, Order::Fill(replica));
         self.0[from].finish_slot_copies();
         self.deliver_all_frames();
+
         let events = self.0[from].drain_events();
         assert!(
             events.iter().any(|event| matches!(event, (_, Event::Synced { to, .. }) if *to == replica)),
             "{events:?}"
         );
+
         let owner = self.id(from);
         let epoch = self.0[from].position(slot).epoch;
         self.0[from].storage.execute_order(slot, Order::List(replica));
@@ -255,15 +263,18 @@ impl World {
         let epoch = self.0[from].position(slot).epoch;
         self.0[from].storage.execute_order(slot, Order::Park);
         self.deliver_all_frames();
+
         let taker = self.id(to);
         let events = self.0[from].drain_events();
         assert!(events.contains(&(slot, Event::CaughtUp { epoch, to: taker })), "{events:?}");
+
         let replicas = std::iter::once(from).chain(others.iter().copied()).map(|at| self.id(at)).collect();
         let epoch = epoch + 1;
         self.0[to].storage.execute_order(slot, Order::Own { epoch, start: EpochStartData::Continued, replicas });
         for at in std::iter::once(from).chain(others.iter().copied()) {
             self.0[at].storage.execute_order(slot, Order::Follow { epoch, owner: Some(taker), is_replica: true });
         }
+
         self.deliver_all_frames();
         assert_eq!(self.0[to].drain_events(), []);
         self.assert_nothing_to_merge(slot, from, to);

@@ -21,6 +21,7 @@ fn command(rng: &mut fastrand::Rng, now_ms: u64, db: usize) -> String {
     let b = key(rng);
     let n = rng.u64(..50);
     let at_ms = now_ms + 1 + rng.u64(..3000);
+
     match rng.u8(..48) {
         0..4 => format!("SET {a} {n}"),
         4 => format!("SET {a} {n} PX {}", 1 + rng.u64(..2000)),
@@ -103,10 +104,12 @@ fn copy_under_load(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (mut world, slot) = world_with_owned_slot(2, seed);
     add_filler_keys(&mut world.0[0]);
+
     let mut now_ms = NOW_MS;
     for _ in 0..50 {
         run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
     }
+
     let replica = world.id(1);
     // For some seeds, copy the slot together with another slot of its shard, so that they share chunks.
     let mut filled = vec![slot];
@@ -115,6 +118,7 @@ fn copy_under_load(seed: u64) {
         world.assign_slot_to_first_node(filled[0]);
     }
     filled.iter().for_each(|slot| world.0[0].storage.execute_order(*slot, Order::Fill(replica)));
+
     loop {
         run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
         match rng.u8(..4) {
@@ -127,16 +131,19 @@ fn copy_under_load(seed: u64) {
             }
         }
     }
+
     world.deliver_all_frames();
     let synced = Vec::from_iter(filled.iter().map(|slot| (*slot, Event::Synced { epoch: 1, to: replica })));
     assert_eq!(world.0[0].drain_events(), synced, "seed {seed}: the replica is made, and nothing else");
     world.assert_same(slot, 0, 1, &format!("seed {seed}, after the replica"));
+
     for _ in 0..20 {
         run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
         if rng.bool() {
             world.deliver_frames_and_acks(0, 1);
         }
     }
+
     world.deliver_all_frames();
     world.assert_same(slot, 0, 1, &format!("seed {seed}, after live effects"));
     assert_eq!(world.0[0].drain_events(), [], "seed {seed}");
@@ -152,20 +159,24 @@ fn a_replica_that_is_made_under_load_holds_what_its_owner_holds() {
 fn check_repeated_handoffs(seed: u64) {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (mut world, slot) = world_with_owned_slot(3, seed);
+
     let mut now_ms = NOW_MS;
     for _ in 0..30 {
         run_random_commands(&mut world.0[0], &mut rng, &mut now_ms);
     }
     world.replicate(slot, 0, 1);
     world.replicate(slot, 0, 2);
+
     let mut owner = 0;
     for round in 0..12 {
         for _ in 0..5 {
             run_random_commands(&mut world.0[owner], &mut rng, &mut now_ms);
         }
+
         let taker = (owner + 1 + rng.usize(..2)) % 3;
         world.hand_off(slot, owner, taker, &[3 - owner - taker]);
         owner = taker;
+
         for _ in 0..3 {
             run_random_commands(&mut world.0[owner], &mut rng, &mut now_ms);
         }
@@ -174,6 +185,7 @@ fn check_repeated_handoffs(seed: u64) {
             world.assert_same(slot, owner, other, &format!("seed {seed}, round {round}"));
         }
     }
+
     assert!(world.0.iter_mut().all(|node| node.drain_events().is_empty()), "seed {seed}");
 }
 
@@ -190,17 +202,21 @@ fn a_flush_reaches_the_replicas_also_while_they_are_made() {
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot);
     add_filler_keys(&mut world.0[0]);
+
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot, Order::Fill(replica));
     for _ in 0..2 {
         assert_eq!(world.0[0].mover.step(0, NOW_MS), Step::Sent);
     }
+
     world.0[0].run("FLUSHALL");
     world.0[0].run("SET {t}after 1");
     world.0[0].finish_slot_copies();
     world.deliver_all_frames();
+
     assert_eq!(world.0[1].content(slot).len(), 1);
     world.assert_same(slot, 0, 1, "after the flush");
+
     world.0[0].run("FLUSHDB");
     world.deliver_all_frames();
     assert!(world.0[1].content(slot).is_empty());
@@ -212,9 +228,11 @@ fn discarded_keys_of_a_large_shard_go_with_a_sweep_or_before_the_next_role() {
         let (mut world, slot) = world_with_owned_slot(2, 0);
         add_filler_keys(&mut world.0[0]);
         world.replicate(slot, 0, 1);
+
         let replica = &mut world.0[1];
         replica.storage.execute_order(slot, Order::Discard);
         assert_eq!(replica.content(slot).len() as u64, FILLER_KEY_COUNT);
+
         match becomes_owner {
             true => replica.node.store.with_slot_control(slot, |control| control.become_owner(2, true, &[], NOW_MS)),
             false => {

@@ -28,14 +28,17 @@ fn a_refusal_whose_connection_broke_is_told_over_the_next_one() {
     let mut world = world_with_replica();
     let owner = world.id(0);
     world.0[1].discard_and_route_to(slot(), 1, Some(owner));
+
     world.0[0].run(&format!("SET {KEY} 2"));
     world.deliver_frames(0, 1, false);
     assert_eq!(world.0[0].drain_events(), []);
+
     world.reconnect(0, 1);
     assert_eq!(world.0[0].drain_events(), [replica_lost_event(&world)]);
     let is_confirmed =
         |stream: &Arc<Outgoing>| stream.acked_position() > 0 && stream.is_applied(slot(), stream.acked_position());
     assert!(!world.0[0].replication.streams().iter().any(is_confirmed), "what was refused is confirmed");
+
     world.replicate(slot(), 0, 1);
     world.reconnect(0, 1);
     assert_eq!(world.0[0].drain_events(), [], "the refusal of the replica before is told no more");
@@ -69,6 +72,7 @@ fn refusal_of_an_earlier_replica_ends_the_next_one_if_their_frames_were_shared()
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot());
     world.0[0].run(&format!("SET {KEY} 1"));
+
     let owner = world.id(0);
     let replica = world.id(1);
     world.0[1].discard_and_route_to(slot(), 3, Some(owner));
@@ -80,6 +84,7 @@ fn refusal_of_an_earlier_replica_ends_the_next_one_if_their_frames_were_shared()
         world.0[0].finish_slot_copies();
     }
     world.0[0].drain_events();
+
     world.deliver_all_frames();
     assert_eq!(world.0[0].drain_events(), [(slot(), Event::Lost { epoch: 3, to: replica })]);
     assert!(world.0[1].is_behind(slot()), "one frame held both: the second stays, and nobody knows of it");
@@ -92,16 +97,19 @@ fn late_effects_of_former_owner_do_not_harm_replica_of_new_owner() {
     world.replicate(slot(), 0, 2);
     world.replicate(slot(), 0, 1);
     world.0[0].run(&format!("SET {KEY} lost"));
+
     let later = world.id(2);
     let replica = world.id(1);
     world.0[1].discard_and_route_to(slot(), 2, Some(later));
     world.0[2]
         .storage
         .execute_order(slot(), Order::Own { epoch: 2, start: EpochStartData::Continued, replicas: Vec::new() });
+
     world.0[2].run(&format!("SET {KEY} kept"));
     world.0[2].storage.execute_order(slot(), Order::Fill(replica));
     world.0[2].finish_slot_copies();
     world.deliver_frames_and_acks(2, 1);
+
     world.deliver_all_frames();
     assert!(world.0[0].drain_events().contains(&replica_lost_event(&world)), "the earlier owner is told");
     world.assert_same(slot(), 2, 1, "after the late effect");
@@ -128,6 +136,7 @@ fn a_replica_that_differs_is_found_and_made_anew() {
     world.0[0].replication.send_slot_digests([slot()], NOW_MS);
     world.deliver_all_frames();
     assert_eq!(world.0[0].drain_events(), []);
+
     let replica = &mut world.0[1];
     let node = replica.node.clone();
     let command_context = CommandContext::background_at(NOW_MS);
@@ -136,10 +145,12 @@ fn a_replica_that_differs_is_found_and_made_anew() {
     keyspace.hold_shard(key.shard());
     keyspace.put_string(&key, b"wrong", rondache_store::keyspace::Ttl::Clear);
     keyspace.release();
+
     world.0[0].replication.send_slot_digests([slot()], NOW_MS);
     world.deliver_all_frames();
     assert_eq!(world.0[0].drain_events(), [replica_lost_event(&world)]);
     assert_eq!(world.0[1].replication.stats.get(ReplicationCount::Diverged), 1);
+
     world.replicate(slot(), 0, 1);
     world.assert_same(slot(), 0, 1, "after the comparison");
 }
@@ -193,10 +204,12 @@ fn the_pace_of_replicas_is_bounded() {
     for index in 0..100 {
         world.0[0].run(&format!("SET {{t}}{index} {}", "z".repeat(10_000)));
     }
+
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot(), Order::Fill(replica));
     let mut now_ms = NOW_MS;
     let mut waited_ms = 0;
+
     loop {
         match world.0[0].mover.step(1_000_000, now_ms) {
             Step::Idle => break,
@@ -207,5 +220,6 @@ fn the_pace_of_replicas_is_bounded() {
             }
         }
     }
+
     assert!((700..1300).contains(&waited_ms), "{waited_ms} ms for 1 MB at 1 MB/s");
 }

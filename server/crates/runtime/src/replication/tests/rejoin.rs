@@ -104,6 +104,7 @@ fn every_write_has_its_result_after_a_partition() {
     let lines = |text: &'static str| text.split(", ").filter(|line| !line.is_empty());
     let mut tried = SKIPPED_COMMANDS.to_vec();
     let mut wrong = Vec::new();
+
     for (create, outdating, sparing) in CONFLICT_CASES_BY_TYPE {
         let outdating = lines(outdating).chain(lines(GENERIC_INVALIDATING_WRITES)).map(|line| (line, ":0|"));
         for (marked, exists) in
@@ -111,6 +112,7 @@ fn every_write_has_its_result_after_a_partition() {
         {
             let line = marked.trim_start_matches('!');
             tried.extend(line.split(' ').next());
+
             for loser_lacks_key in [false, true].into_iter().filter(|lacks| !lacks || marked != line) {
                 let common: &[&str] = if loser_lacks_key { &["{t}o"] } else { &["{t}o", "{t}k"] };
                 let common =
@@ -119,8 +121,10 @@ fn every_write_has_its_result_after_a_partition() {
                 lines(create)
                     .filter(|_| loser_lacks_key)
                     .for_each(|line| drop(world.0[1].run(&line.replace('K', "{t}k"))));
+
                 let reply = world.0[0].run(&line.replace('K', "{t}k").replace('O', "{t}o"));
                 heal_partition(&mut world);
+
                 if reply.starts_with('-') || world.0[1].run("EXISTS {t}k") != exists {
                     wrong.push(format!("{line} after {create}, missing: {loser_lacks_key}: {reply}"));
                 } else if !line.starts_with("flush") {
@@ -129,6 +133,7 @@ fn every_write_has_its_result_after_a_partition() {
             }
         }
     }
+
     let writes =
         command::all().filter(|spec| spec.flags.contains(Flags::WRITE) && !spec.flags.contains(Flags::RUNS_COMMANDS));
     wrong.extend(writes.filter(|spec| !tried.contains(&spec.name)).map(|spec| format!("{} has no result", spec.name)));
@@ -196,10 +201,12 @@ fn slot_does_not_resume_before_the_rivals_deletions_are_merged() {
     let mut world = split_brain_world(&["SET {t}k old"]);
     world.0[0].run("DEL {t}k");
     let theirs = Arc::new(world.0[0].storage.change_list(slot(), 1_000).expect("no lock is held"));
+
     let TestNode { node, storage, .. } = &mut world.0[1];
     let is_done = AtomicBool::new(false);
     let began = Barrier::new(2);
     storage.execute_order(slot(), Order::Park);
+
     // The slot must not be served before `Merge` has deleted the stale key. Repeat `Unpark`, so that the other thread
     // has time to notice if it is.
     let orders = [vec![Order::Unpark; 100_000], vec![Order::Merge(theirs)]].concat();
@@ -210,9 +217,11 @@ fn slot_does_not_resume_before_the_rivals_deletions_are_merged() {
                 assert!(!node.cluster.routing.is_mine(slot()) || slot_key_digests(&node.store, slot()).is_empty());
             }
         });
+
         began.wait();
         storage.execute_orders(slot(), orders);
         is_done.store(true, SeqCst);
     });
+
     assert!(node.cluster.routing.is_mine(slot()));
 }

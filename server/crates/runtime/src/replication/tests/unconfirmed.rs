@@ -16,12 +16,14 @@ fn replies_without_replica_acks(lines: &[&str]) -> String {
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot);
     world.replicate(slot, 0, 1);
+
     let node = world.0[0].node.clone();
     let changed = node.settings.update(|settings| {
         settings.cluster.write_acks = 1;
         Ok::<_, ()>(())
     });
     changed.unwrap();
+
     let mut worker = Worker::without_sockets(&node);
     let mut requests = Vec::new();
     let mut out = Vec::new();
@@ -29,15 +31,18 @@ fn replies_without_replica_acks(lines: &[&str]) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         write_request(words.into_iter(), &mut requests);
     }
+
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut entry = EntryNode::new(&node, &mut world.0[0].session, &mut worker);
     let (_, remote) = entry.execute_and_collect_remote(&mut parser, &requests, &mut 0, &mut out, Instant::now);
     let mut remote = worker.links.remove(remote.expect("its writes wait for the replica")).unwrap();
     remote.local = out;
+
     let unacked = std::mem::take(&mut remote.unacked);
     remote.retry_or_fail_unconfirmed_writes(&unacked);
     let mut replies = Vec::new();
     remote.assemble_replies(&mut replies);
+
     world.deliver_all_frames();
     assert_eq!(world.0[1].position(slot), world.0[0].position(slot), "the replica accepts all effects afterwards");
     show_reply(&replies)

@@ -76,6 +76,7 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot());
     world.0[0].run_forwarded_write(1, &format!("INCR {KEY}"));
+
     let replica = world.id(1);
     world.0[0].storage.execute_order(slot(), Order::Fill(replica));
     // The replica is not complete yet, and does not have this key.
@@ -83,9 +84,11 @@ fn a_retry_is_answered_by_the_owner_and_by_every_replica_however_it_was_made() {
     world.0[0].run_forwarded_write(2, &format!("INCR {KEY}"));
     world.0[0].finish_slot_copies();
     world.deliver_all_frames();
+
     world.0[0].run_forwarded_write(3, &format!("INCR {KEY}"));
     world.0[0].run_forwarded_write(4, &format!("LPUSH {KEY} wrongtype"));
     world.deliver_all_frames();
+
     for node in &world.0 {
         let reply = |number: u64| RetryStatus::Done(format!(":{number}\r\n").into_bytes());
         for number in 1..4 {
@@ -101,17 +104,21 @@ fn new_replica_knows_up_to_when_the_owner_has_forgotten_writes() {
     let set_hour = |hour: u32| {
         clock::simulated::set(Some(clock::simulated::Times { unix_ms: NOW_MS, boot_ms: (hour * HOUR_MS).into() }));
     };
+
     set_hour(1);
     let mut world = World::new(2, 1);
     world.assign_slot_to_first_node(slot());
     world.0[0].run_forwarded_write(1, &format!("INCR {KEY}"));
+
     set_hour(2);
     world.0[0].run_forwarded_write(2, &format!("INCR {KEY}"));
     world.replicate(slot(), 0, 1);
+
     for node in &world.0 {
         assert_eq!(node.retry_status_at_age(1, HOUR_MS), RetryStatus::Forgotten);
         assert_eq!(node.retry_status_at_age(3, HOUR_MS - 1), RetryStatus::NotExecuted);
     }
+
     clock::simulated::set(None);
 }
 
@@ -154,14 +161,17 @@ fn replicas_count_for_nothing_while_their_owners_claim_is_in_doubt() {
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].record_last_write_position();
     world.deliver_all_frames();
+
     let counted = |world: &World| {
         let waited_for =
             world.0[0].node.store.with_slot_control(slot(), |control| control.required_ack_positions().len());
         (waited_for, world.0[0].confirming_replica_count(&world.0[0].written))
     };
     assert_eq!(counted(&world), (1, 1));
+
     world.0[0].storage.execute_order(slot(), Order::Doubt(true));
     assert_eq!(counted(&world), (0, 0));
+
     world.0[0].storage.execute_order(slot(), Order::Doubt(false));
     assert_eq!(counted(&world), (1, 1));
 }
@@ -171,13 +181,16 @@ fn a_write_that_was_lost_with_its_owner_counts_no_replicas() {
     let mut world = World::new(3, 1);
     world.assign_slot_to_first_node(slot());
     world.replicate(slot(), 0, 1);
+
     world.0[0].run(&format!("INCR {KEY}"));
     world.deliver_all_frames();
     world.0[0].record_last_write_position();
     let survived = world.0[0].written.clone();
+
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].record_last_write_position();
     let lost = world.0[0].written.clone();
+
     world.0[1]
         .storage
         .execute_order(slot(), Order::Own { epoch: 2, start: EpochStartData::Continued, replicas: Vec::new() });
@@ -186,6 +199,7 @@ fn a_write_that_was_lost_with_its_owner_counts_no_replicas() {
         world.0[1].run(&format!("INCR {KEY}"));
     }
     world.deliver_frames_and_acks(1, 2);
+
     assert_eq!((world.0[1].confirming_replica_count(&survived), world.0[1].confirming_replica_count(&lost)), (1, 0));
 }
 
@@ -197,9 +211,11 @@ async fn a_write_that_waits_for_a_replica_is_confirmed_once_its_slot_is_handed_o
     world.0[0].record_last_write_position();
     let written = world.0[0].written[0];
     let unacked = || vec![write_awaiting_one_ack(written)];
+
     let mut before = unacked();
     unacked::wait_for_replica_acks(&world.0[0].node, &mut before, ACK_TIMEOUT).await;
     assert_eq!(before.len(), 1, "there is no replica");
+
     // Neither call of `wait_for_replica_acks` sees node 1 as a replica, because the slot is copied and handed off
     // between them. So the handoff alone must confirm the write.
     world.replicate(slot(), 0, 1);
@@ -231,19 +247,23 @@ async fn a_write_that_waits_beside_one_whose_slot_was_taken_away_is_still_confir
     let kept = slot_of(KEPT_KEY.as_bytes());
     world.assign_slot_to_first_node(slot());
     world.assign_slot_to_first_node(kept);
+
     world.0[0].run(&format!("INCR {KEY}"));
     world.0[0].record_last_write_position();
     let lost = world.0[0].written[0];
     world.0[0].run(&format!("INCR {KEPT_KEY}"));
     let at = world.0[0].node.store.with_slot_control(kept, |control| control.position());
     let mut unacked = vec![write_awaiting_one_ack(lost), write_awaiting_one_ack(WrittenSlot { slot: kept, at })];
+
     let other = world.id(1);
     world.0[0].discard_and_route_to(slot(), 2, Some(other));
+
     let node = world.0[0].node.clone();
     let mut waits = Box::pin(unacked::wait_for_replica_acks(&node, &mut unacked, ACK_TIMEOUT));
     let began = tokio::time::Instant::now();
     let early = tokio::time::timeout(ACK_TIMEOUT / 2, &mut waits).await;
     assert!(early.is_err(), "one may still be confirmed");
+
     world.replicate(kept, 0, 1);
     waits.await;
     assert!(matches!(unacked.as_slice(), [UnackedWrite { is_lost: true, .. }]), "{unacked:?}");
@@ -290,12 +310,14 @@ fn a_read_that_finds_a_key_expired_deletes_it_in_the_replica_and_is_no_effect_it
     world.0[0].run("SET {t}stays v");
     world.0[0].run("SET {t}goes v PX 1000");
     world.replicate(slot, 0, 1);
+
     for read in ["GET {t}goes", "EXISTS {t}goes", "TTL {t}goes"] {
         world.0[0].run_at(NOW_MS + 1001, read);
         world.0[0].run("SET {t}goes v PX 1000");
     }
     world.0[0].run_at(NOW_MS + 1001, "EXISTS {t}goes");
     world.deliver_all_frames();
+
     assert_eq!(world.0[0].drain_events(), [], "the replica is whole");
     world.assert_same(slot, 0, 1, "after the reads");
     assert_eq!(world.0[1].content(slot).len(), 1);

@@ -41,6 +41,7 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
 ) {
     let mut twin = T::default();
     let limits = EncodingLimits { list_max_listpack_size: 12, ..EncodingLimits::default() };
+
     with_locked_empty_key(|ks, key| {
         let mut deadline_ms = None;
         for (at, step) in steps.iter().enumerate() {
@@ -51,6 +52,7 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
                 (twin, deadline_ms) = (T::default(), None);
                 continue;
             }
+
             if at % 5 == 4 {
                 deadline_ms = deadline_ms.xor(Some(99));
                 ks.set_deadline(key, deadline_ms);
@@ -58,6 +60,7 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
                 let (taken, deadline_ms, _) = ks.take(key).unwrap();
                 ks.put_owned_value(key, taken, deadline_ms);
             }
+
             let value = ks.peek(key).unwrap().value();
             let object = twin.clone().into_object();
             assert_eq!(

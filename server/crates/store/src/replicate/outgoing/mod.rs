@@ -275,6 +275,7 @@ impl Outgoing {
             buffer.discard(DiscardCause::Overflow);
             return Err(Overflowed);
         }
+
         let position = buffer.append(now_ms, write);
         Ok(Appended { position, owes_wake: buffer.is_asleep && buffer.is_ready_to_send() })
     }
@@ -441,6 +442,7 @@ impl Outgoing {
             let now_ms = buffer.open_began_ms;
             buffer.append(now_ms, |buf| put_heartbeat(buf, now_ms));
         }
+
         let mut bytes = 0;
         while bytes < bytes_max && (buffer.has_unsent_frame() || buffer.close_open_frame()) {
             let at = (buffer.sent + 1).saturating_sub(buffer.frames[0].position) as usize;
@@ -480,11 +482,13 @@ impl Outgoing {
             while buffer.frames.front().is_some_and(|frame| frame.position <= position) {
                 buffer.drop_oldest_frame();
             }
+
             buffer.is_ack_delayed &= position < buffer.sent;
             self.acked.fetch_max(position, Ordering::AcqRel);
             while let Some((_, event)) = buffer.marks.pop_front_if(|(of, _)| *of <= position) {
                 buffer.events.push(event);
             }
+
             let mut at = 0;
             while at < buffer.waiting.len() {
                 if buffer.waiting[at].0 <= position {
@@ -493,6 +497,7 @@ impl Outgoing {
                     at += 1;
                 }
             }
+
             if buffer.is_asleep && buffer.is_ready_to_send() {
                 buffer.is_asleep = false;
                 ready.extend(buffer.sender.take());
@@ -588,10 +593,12 @@ impl SendBuffer {
         if self.open.len() >= FRAME_LEN_MAX {
             self.close_open_frame();
         }
+
         self.begin_frame(now_ms);
         let from = self.open.len();
         write(&mut self.open);
         self.records += u64::from(self.open.len() > from);
+
         if self.open.len() - from > PART_LEN_MAX {
             let large = std::mem::take(&mut self.open);
             self.open.extend_from_slice(&large[..from]);
@@ -609,6 +616,7 @@ impl SendBuffer {
             rest.push(large.split_off(at));
             large.shrink_to_fit();
         }
+
         while let Some(piece) = rest.pop() {
             if self.open.len() > FRAME_HEAD_LEN {
                 self.close_open_frame();
@@ -632,6 +640,7 @@ impl SendBuffer {
         if self.open.len() <= FRAME_HEAD_LEN {
             return false;
         }
+
         // Large buffers are not pooled, because their memory would cause evictions.
         let fresh = match self.open.len() {
             FRAME_LEN_MAX.. => Vec::with_capacity(FRAME_LEN_MAX / 4 * 5),
@@ -640,6 +649,7 @@ impl SendBuffer {
         let bytes = std::mem::replace(&mut self.open, fresh);
         self.unacked_bytes += bytes.len();
         self.set_held_bytes(self.held_bytes + bytes.capacity());
+
         let position = self.next;
         let began_ms = self.open_began_ms;
         let records = self.records;
@@ -682,6 +692,7 @@ impl SendBuffer {
         self.unacked_bytes -= frame.bytes.len();
         self.set_held_bytes(self.held_bytes - frame.bytes.capacity());
         self.records_acked = frame.records;
+
         // Keep the buffer for reuse, unless the sender still holds the frame, the pool is full or the buffer is too
         // large.
         if let Some(frame) = Arc::into_inner(frame)

@@ -17,6 +17,7 @@ fn append_heartbeat(stream: &Outgoing, now_ms: u64) -> Result<Appended, Overflow
 fn take_heartbeat_frames(stream: &Outgoing) -> Vec<(u64, Vec<u64>)> {
     let mut frames = Vec::new();
     stream.take_frames(&mut frames, usize::MAX);
+
     let beats = |records| {
         Records::new(records)
             .map(|record| match record {
@@ -25,6 +26,7 @@ fn take_heartbeat_frames(stream: &Outgoing) -> Vec<(u64, Vec<u64>)> {
             })
             .collect()
     };
+
     frames
         .iter()
         .map(|frame| {
@@ -56,6 +58,7 @@ fn client_never_waits_for_a_delayed_acknowledgement() {
             self.0.store(true, Ordering::Relaxed);
         }
     }
+
     let stream = stream(1 << 20);
     let sender = Arc::new(WakeFlag(true.into()));
     let mut rng = fastrand::Rng::with_seed(1);
@@ -64,6 +67,7 @@ fn client_never_waits_for_a_delayed_acknowledgement() {
     let mut awaited = 0;
     let mut requested = 0;
     let mut delayed = 0;
+
     for step in 0..10_000 {
         match rng.u8(..10) {
             0 => {
@@ -83,6 +87,7 @@ fn client_never_waits_for_a_delayed_acknowledgement() {
                 }
             }
         }
+
         let is_woken = sender.0.swap(false, Ordering::Relaxed);
         while is_woken && stream.poll_work(&Context::from_waker(&waker)).is_ready() {
             let mut frames = Vec::new();
@@ -91,8 +96,10 @@ fn client_never_waits_for_a_delayed_acknowledgement() {
                 false => requested = frames.last().unwrap().position,
             }
         }
+
         assert!(awaited <= stream.acked_position() || requested > stream.acked_position(), "step {step}");
     }
+
     assert!(delayed > 100, "{delayed}");
 }
 
@@ -218,6 +225,7 @@ fn large_record_is_sent_in_parts() {
     let large = vec![7_u8; 3 * PART_LEN_MAX / 2];
     append_heartbeat(&stream, 1).unwrap();
     let appended = stream.append(0, 2, |buf| buf.extend_from_slice(&large)).unwrap();
+
     let mut frames = Vec::new();
     stream.take_frames(&mut frames, usize::MAX);
     let mut whole = Vec::new();
@@ -228,6 +236,7 @@ fn large_record_is_sent_in_parts() {
             whole.extend_from_slice(bytes);
         }
     }
+
     assert_eq!((whole == large, frames.len(), appended.position), (true, 3, 3));
 }
 

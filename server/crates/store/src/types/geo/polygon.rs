@@ -45,6 +45,7 @@ impl Polygon {
         };
         let (west, east) = span(|corner| corner.longitude);
         let (south, north) = span(|corner| corner.latitude);
+
         // The centre of a wide polygon can lie outside of the polygon's bounding box, so clamp it to the box.
         let center = Position {
             longitude: self.center.longitude.max(west).min(east),
@@ -54,6 +55,7 @@ impl Polygon {
             .into_iter()
             .map(|(longitude, latitude)| center.distance_m(Position { longitude, latitude }))
             .fold(0.0, f64::max);
+
         Search { center, shape: Shape::Circle { radius_m } }
             .score_ranges_covering(Bounds { west, south, east, north }, u32::MAX)
     }

@@ -53,6 +53,7 @@ impl Search {
                 return None;
             }
         }
+
         let distance_m = self.center.distance_m(position);
         match self.shape {
             Shape::Circle { radius_m } if distance_m > radius_m => None,
@@ -90,6 +91,7 @@ impl Search {
         // North, south, east, west, then the corners.
         const CELL_OFFSETS: [(i32, i32); 9] =
             [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)];
+
         let mut step = self.estimated_precision_bits();
         let step_min = step.saturating_sub(doublings_max).max(1);
         let mut cell = Cell::containing(self.center, WEB_MERCATOR, step);
@@ -97,6 +99,7 @@ impl Search {
             step -= 1;
             cell = Cell::containing(self.center, WEB_MERCATOR, step);
         }
+
         let extent = cell.extent();
         // A centre cell that reaches beyond the shape on one side needs no neighbours there.
         let useless = move |(east, north): (i32, i32)| {
@@ -106,6 +109,7 @@ impl Search {
                     || (east < 0 && extent.longitude.0 < bounds.west)
                     || (east > 0 && extent.longitude.1 > bounds.east))
         };
+
         CELL_OFFSETS
             .into_iter()
             .filter(move |&direction| !useless(direction))
@@ -123,12 +127,14 @@ impl Search {
         if reach_m.is_nan() || reach_m <= 0.0 {
             return MAX_BITS_PER_COORDINATE;
         }
+
         let mut step = 1i32;
         while reach_m < MERCATOR_MAX_M {
             reach_m *= 2.0;
             step += 1;
         }
         step -= 2;
+
         // Use larger cells near the poles, where a degree of longitude is shorter.
         let latitude = self.center.latitude.abs();
         step -= i32::from(latitude > 66.0) + i32::from(latitude > 80.0);
@@ -140,12 +146,14 @@ impl Search {
             Shape::Circle { radius_m } => (radius_m, radius_m),
             Shape::Box { width_m, height_m } => (width_m / 2.0, height_m / 2.0),
         };
+
         let Position { longitude, latitude } = self.center;
         let latitude_reach = (half_height_m / EARTH_RADIUS_M).to_degrees_like_redis();
         // Meridians converge away from the equator, so the side nearer to the pole spans more degrees.
         let widest = if latitude < 0.0 { latitude - latitude_reach } else { latitude + latitude_reach };
         let longitude_reach =
             (half_width_m / EARTH_RADIUS_M / widest.to_radians_like_redis().cos()).to_degrees_like_redis();
+
         Bounds {
             west: longitude - longitude_reach,
             south: latitude - latitude_reach,

@@ -55,6 +55,7 @@ fn scores_of_the_corners_equal_those_of_valkey() {
         (-180.0, -85.05112878, 0.0, b"00bh0hbj200", -179.99999731779099, -85.05112751263943),
         (0.0, 0.0, 3_377_699_720_527_872.0, b"s0000000000", 2.68220901489e-6, 1.26736058093e-6),
     ];
+
     for (longitude, latitude, score, text, back_longitude, back_latitude) in table {
         let corner = Position { longitude, latitude };
         assert_eq!(corner.to_score(), Some(score));
@@ -101,6 +102,7 @@ proptest! {
         let search = Search { center, shape };
         let ranges = search.score_ranges();
         prop_assert!(ranges.len() <= 9);
+
         let degrees = reach_m / 100_000.0 * 3.0;
         for (east, north) in near {
             let position = Position { longitude: center.longitude + east * degrees, latitude: center.latitude + north * degrees };

@@ -133,6 +133,7 @@ impl Hash {
                 if bytes > bytes_max && bytes - packed.get(field).map_or(0, <[u8]>::len) > bytes_max {
                     return self.become_table().insert(field, value, keeps, now_ms);
                 }
+
                 let is_new = packed.insert(field, value);
                 packed.acts_as_table |= packed.len() > limits.hash_max_listpack_entries;
                 if packed.acts_as_table && packed.len() > PACKED_AS_TABLE_FIELDS_MAX {
@@ -194,6 +195,7 @@ impl Hash {
         if total == 0 {
             return None;
         }
+
         match &self.0 {
             Repr::Packed(packed) => packed.iter().nth(rng.usize(..total)),
             Repr::Table(table) => {

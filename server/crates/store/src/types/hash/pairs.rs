@@ -65,6 +65,7 @@ impl Pairs {
         let old = self.find(field);
         let end = self.buf.len();
         let is_new = old.is_none();
+
         let head_len = if field.len().max(value.len()) < usize::from(LONG_PAIR_MARKER) { 2 } else { LONG_HEAD_LEN };
         let pair = self.buf.resize_range(old.unwrap_or(end..end), head_len + field.len() + value.len());
         let (head, texts) = pair.split_at_mut(head_len);
@@ -75,6 +76,7 @@ impl Pairs {
             head[1..5].copy_from_slice(&(field.len() as u32).to_le_bytes());
             head[5..].copy_from_slice(&(value.len() as u32).to_le_bytes());
         }
+
         texts[..field.len()].copy_from_slice(field);
         texts[field.len()..].copy_from_slice(value);
         self.count += u32::from(is_new);

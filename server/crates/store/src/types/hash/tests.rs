@@ -63,6 +63,7 @@ fn take_expired_from_model(model: &mut Model, fields: &[ByteStr], now_ms: u64) {
 fn apply(op: Op, hash: &mut Hash, model: &mut Model, now_ms: &mut u64, limits: &EncodingLimits) {
     let now = *now_ms;
     let live = |model: &Model, field: &[u8]| model.get(field).is_some_and(|(_, deadline)| is_live(*deadline, now));
+
     match op {
         Op::Insert { field, value, keeps } => {
             let is_new = if keeps {
@@ -109,6 +110,7 @@ fn assert_matches_model(hash: &Hash, model: &Model, now_ms: u64, rng: &mut fastr
         .filter(|(_, (_, deadline))| is_live(*deadline, now_ms))
         .map(|(field, (value, _))| (&field[..], &value[..]))
         .collect();
+
     assert_eq!(hash.iter(now_ms).collect::<HashMap<_, _>>(), live);
     assert_eq!((hash.len(now_ms), hash.len_including_expired()), (live.len(), model.len()));
     assert_eq!(hash.earliest_deadline(), model.values().filter_map(|(_, deadline)| *deadline).min());
@@ -116,6 +118,7 @@ fn assert_matches_model(hash: &Hash, model: &Model, now_ms: u64, rng: &mut fastr
         let value = Some(&value[..]).filter(|_| is_live(*deadline, now_ms));
         assert_eq!(hash.get(field, now_ms), value);
     }
+
     let some: HashMap<_, _> = hash.random_distinct(rng, 4, now_ms).into_iter().collect();
     assert_eq!(some.len(), live.len().min(4));
     let picked = some.into_iter().chain(hash.random(rng, now_ms));
@@ -135,6 +138,7 @@ proptest! {
         let mut hash = Hash::new();
         let mut model = Model::new();
         let mut now_ms = 1000;
+
         for (step, op) in ops.into_iter().enumerate() {
             apply(op, &mut hash, &mut model, &mut now_ms, &limits);
             if step % 10 == 0 {
@@ -182,6 +186,7 @@ fn a_scan_skips_expired_fields_and_finds_all_others() {
     for number in (0..1000).step_by(2) {
         hash.set_deadline(format!("f{number}").as_bytes(), 50, 0);
     }
+
     let mut cursor = 0;
     let mut seen = HashSet::new();
     loop {
@@ -192,6 +197,7 @@ fn a_scan_skips_expired_fields_and_finds_all_others() {
             break;
         }
     }
+
     assert_eq!(seen.len(), 500);
 }
 
@@ -221,6 +227,7 @@ proptest! {
         let limits = EncodingLimits { hash_max_listpack_entries: 0, ..EncodingLimits::default() };
         let mut hashes = [Hash::new(), Hash::new()];
         hashes[1].become_table();
+
         for (field, len) in edits {
             let [packed, table] = hashes.each_mut().map(|hash| {
                 let result = match len {
@@ -230,6 +237,7 @@ proptest! {
                 let mut page = Vec::new();
                 (result, hash.scan(cursor, count, 0, |field, _| page.push(field.to_vec())), page)
             });
+
             prop_assert_eq!(packed, table);
             prop_assert!(hashes[0].iter(0).eq(hashes[1].iter(0)));
         }

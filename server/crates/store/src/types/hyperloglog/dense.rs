@@ -20,6 +20,7 @@ pub(super) fn raise_register(registers: &mut [u8], index: usize, value: u8) -> b
     if (pair >> shift) & REGISTER_MASK >= u16::from(value) {
         return false;
     }
+
     let [low, high] = ((pair & !(REGISTER_MASK << shift)) | (u16::from(value) << shift)).to_le_bytes();
     registers[byte] = low;
     if let Some(next) = registers.get_mut(byte + 1) {

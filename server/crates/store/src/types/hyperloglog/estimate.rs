@@ -27,16 +27,19 @@ fn murmur_hash_64a(data: &[u8], seed: u64) -> u64 {
         let word = word.wrapping_mul(MULTIPLIER);
         (word ^ (word >> 47)).wrapping_mul(MULTIPLIER)
     };
+
     let (words, tail) = data.as_chunks::<8>();
     let mut hash = seed ^ (data.len() as u64).wrapping_mul(MULTIPLIER);
     for word in words {
         hash = (hash ^ mix(u64::from_le_bytes(*word))).wrapping_mul(MULTIPLIER);
     }
+
     if !tail.is_empty() {
         let mut padded = [0; 8];
         padded[..tail.len()].copy_from_slice(tail);
         hash = (hash ^ u64::from_le_bytes(padded)).wrapping_mul(MULTIPLIER);
     }
+
     hash = (hash ^ (hash >> 47)).wrapping_mul(MULTIPLIER);
     hash ^ (hash >> 47)
 }
@@ -60,6 +63,7 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
+
     let mut weight = 1.0;
     let mut sum = x;
     loop {
@@ -78,6 +82,7 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
+
     let mut weight = 1.0;
     let mut sum = 1.0 - x;
     loop {

@@ -203,6 +203,7 @@ pub fn count(hll: &[u8]) -> Result<u64, HllError> {
     if let Some(cardinality) = cached_count(hll) {
         return Ok(cardinality);
     }
+
     let payload = &hll[HEADER_BYTES..];
     let mut histogram: Histogram = [0; 64];
     match encoding {
@@ -254,6 +255,7 @@ pub fn merge(
         any_dense |= validate(hll.as_ref())? == HllEncoding::Dense;
         merge_into(&mut union, hll.as_ref())?;
     }
+
     if any_dense {
         to_dense(target)?;
     }
@@ -261,6 +263,7 @@ pub fn merge(
         let encoding = validate(target)?;
         set(target, encoding, index, value, sparse_max_bytes)?;
     }
+
     invalidate_cache(target);
     Ok(())
 }

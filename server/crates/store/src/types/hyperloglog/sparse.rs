@@ -73,16 +73,19 @@ pub(super) fn write_empty(hll: &mut Vec<u8>) {
 pub(super) fn for_each_run(payload: &[u8], mut visit: impl FnMut(Range<usize>, u8)) -> Result<(), HllError> {
     let mut rest = payload;
     let mut index = 0;
+
     while !rest.is_empty() {
         let run = decode(rest).ok_or(HllError::Corrupted)?;
         let end = index + run.length;
         if end > REGISTERS {
             return Err(HllError::Corrupted);
         }
+
         visit(index..end, run.value);
         index = end;
         rest = &rest[run.size..];
     }
+
     if index == REGISTERS { Ok(()) } else { Err(HllError::Corrupted) }
 }
 
@@ -107,6 +110,7 @@ pub(super) fn set(hll: &mut Vec<u8>, index: usize, value: u8, max_bytes: usize) 
     if value > MAX_VALUE {
         return Ok(SetOutcome::NoRoom);
     }
+
     let mut at = HEADER_BYTES;
     let mut previous = HEADER_BYTES;
     let mut first = 0;
@@ -119,9 +123,11 @@ pub(super) fn set(hll: &mut Vec<u8>, index: usize, value: u8, max_bytes: usize) 
         at += run.size;
         first += run.length;
     };
+
     if run.value >= value {
         return Ok(SetOutcome::Unchanged);
     }
+
     let mut codes = Vec::with_capacity(5);
     encode(&mut codes, run.value, index - first);
     encode(&mut codes, value, 1);
@@ -130,6 +136,7 @@ pub(super) fn set(hll: &mut Vec<u8>, index: usize, value: u8, max_bytes: usize) 
     if grows && hll.len() + codes.len() - run.size > max_bytes {
         return Ok(SetOutcome::NoRoom);
     }
+
     hll.splice(at..at + run.size, codes);
     merge_runs(hll, previous);
     Ok(SetOutcome::Changed)
@@ -146,6 +153,7 @@ fn merge_runs(hll: &mut Vec<u8>, mut at: usize) {
             let length = run.length + next.length;
             (run.value != 0 && run.value == next.value && length <= MAX_VALUE_RUN).then_some(length)
         });
+
         match joined {
             Some(length) => {
                 let mut code = Vec::with_capacity(1);

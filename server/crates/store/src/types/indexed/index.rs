@@ -164,11 +164,13 @@ impl IndexSegment {
             self.rebuild(home_positions_for((self.len + 1) * 3 / 2));
         }
         self.len += 1;
+
         let mut at = self.home_position(new);
         while self.words.get(at).is_some_and(|&word| hash_fragment_of(word) <= new) {
             at += 1;
         }
         let passed = at - self.home_position(new);
+
         let mut carried = pack_word(new, slot);
         while let Some(place) = self.words.get_mut(at) {
             std::mem::swap(place, &mut carried);
@@ -197,6 +199,7 @@ impl IndexSegment {
         let Some(mut at) = self.position(gone, slot) else {
             return;
         };
+
         self.len -= 1;
         loop {
             let next = self.words.get(at + 1).copied().unwrap_or(FREE_WORD);
@@ -207,6 +210,7 @@ impl IndexSegment {
             self.words[at] = next;
             at += 1;
         }
+
         if self.homes > HOME_POSITIONS_MIN * 4 && self.len < self.homes / 5 {
             self.rebuild(home_positions_for(self.len * 3 / 2));
         }
@@ -250,6 +254,7 @@ impl IndexSegment {
         let mut words = Vec::with_capacity(homes + OVERFLOW_ROOM);
         words.resize(homes, FREE_WORD);
         let mut run = Self { words, homes, len };
+
         let mut next = 0;
         for (fragment, slot) in members {
             let at = next.max(run.home_position(fragment));
@@ -280,8 +285,10 @@ mod tests {
             index.insert(fragment(slot), slot);
         }
         assert!(matches!(index, HashIndex::Many(_)));
+
         let find = |index: &HashIndex, slot: u32| index.find(fragment(slot), |found| found == slot as usize);
         assert!((0..total).all(|slot| find(&index, slot) == Some(slot as usize)));
+
         for slot in (0..total).filter(|slot| slot % 10 != 0) {
             index.remove(fragment(slot), slot);
         }

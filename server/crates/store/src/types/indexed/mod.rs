@@ -124,12 +124,14 @@ impl<E: Entry> IndexedTable<E> {
         if let Some(index) = self.find_hashed(fragment, key) {
             return (index, false);
         }
+
         let index = self.slots.len();
         assert!(index < u32::MAX as usize, "a collection holds at most 2^32 - 1 members");
         let entry = make();
         debug_assert_eq!(entry.key(), key);
         let passed = self.index.insert(fragment, index as u32);
         self.slots.push(entry);
+
         if passed > PROBE_DISTANCE_MAX && self.hash == MemberHasher::Fast {
             self.switch_to_siphash();
         }

@@ -52,6 +52,7 @@ proptest! {
     fn any_sequence_of_edits_matches_a_map(ops in proptest::collection::vec(op(), 0..1500)) {
         let mut table = IndexedTable::new();
         let mut model = HashMap::new();
+
         for op in ops {
             match op {
                 Op::Insert(number, value) => {
@@ -71,6 +72,7 @@ proptest! {
             }
             prop_assert_eq!(table.len(), model.len());
         }
+
         for number in 0..600 {
             prop_assert_eq!(table.find(&key(number)).and_then(|at| table.at(at)).map(|entry| &entry.value), model.get(&key(number)));
         }
@@ -89,6 +91,7 @@ proptest! {
         for number in 0..start {
             insert(&mut table, &key(number), 0);
         }
+
         let mut steady: HashSet<Vec<u8>> = (0..start).map(key).collect();
         let mut seen = HashSet::new();
         let mut cursor = 0;
@@ -100,6 +103,7 @@ proptest! {
             if cursor == 0 {
                 break;
             }
+
             for op in rounds.next().unwrap_or_default() {
                 let gone = match op {
                     Op::Insert(number, value) => {
@@ -114,6 +118,7 @@ proptest! {
                 }
             }
         }
+
         prop_assert!(steady.is_subset(&seen));
     }
 }
@@ -162,6 +167,7 @@ fn colliding_members_do_not_slow_down_searches() {
         for (number, member) in (0..).zip(&members) {
             assert_eq!(insert(&mut table, member, number), None);
         }
+
         let compared = members.iter().map(|member| {
             let mut compared = 0;
             table.index.find(table.hash_fragment_of(member), |_| {
@@ -172,6 +178,7 @@ fn colliding_members_do_not_slow_down_searches() {
         });
         assert!(compared.max() < Some(10));
         assert_eq!(table.hash, MemberHasher::Strong);
+
         for (number, member) in (0..).zip(&members) {
             assert_eq!(table.find(member).and_then(|at| table.at(at)).map(|entry| entry.value), Some(number));
             assert_eq!(table.swap_remove(member).map(|removed| removed.entry.value), Some(number));

@@ -182,6 +182,7 @@ impl List {
             Repr::Packed(packed) => remove_equal_elements(packed, value, most, count < 0),
             Repr::Quick(quick) => quick.remove(value, most, count < 0, limit),
         };
+
         if removed > 0 {
             self.convert_to_packed_if_small(limit.halved());
         }

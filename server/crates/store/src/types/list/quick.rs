@@ -144,6 +144,7 @@ impl QuickList {
         if index >= self.len {
             return None;
         }
+
         if index <= self.len / 2 {
             let mut within = index;
             for (at, chunk) in self.chunks.iter().enumerate() {
@@ -154,6 +155,7 @@ impl QuickList {
             }
             return None;
         }
+
         let mut before = self.len;
         for (at, chunk) in self.chunks.iter().enumerate().rev() {
             before -= chunk.len();
@@ -184,6 +186,7 @@ impl QuickList {
         let Some(chunk) = self.chunks.get_mut(at) else {
             return;
         };
+
         let position = chunk.position(within);
         let old_bytes = chunk.entry_at(position).map_or(0, |(old, _)| Packed::entry_bytes(old.len()));
         let bytes = chunk.used_bytes() - old_bytes + Packed::entry_bytes(value.len());
@@ -216,6 +219,7 @@ impl QuickList {
             self.push_front(value, limit);
             return;
         }
+
         let Some(chunk) = self.chunks.get_mut(at) else {
             return;
         };
@@ -224,6 +228,7 @@ impl QuickList {
             chunk.insert_at(chunk.position(within), value);
             return;
         }
+
         if within > 0 {
             let behind = chunk.split_off(within);
             self.chunks.insert(at + 1, behind);
@@ -260,6 +265,7 @@ impl QuickList {
                 removed += remove_equal_elements(chunk, value, most - removed, from_tail);
             }
         }
+
         if removed > 0 {
             self.len -= removed;
             self.chunks.retain(|chunk| !chunk.is_empty());

@@ -101,11 +101,13 @@ proptest! {
         let limits = limits_of(size);
         let mut list = List::new();
         let mut model = VecDeque::new();
+
         for op in ops {
             apply(op, &mut list, &mut model, &limits);
             prop_assert_eq!(list.len(), model.len());
             prop_assert!(list.iter().eq(model.iter().map(Vec::as_slice)));
         }
+
         prop_assert!(list.iter_back().eq(model.iter().rev().map(Vec::as_slice)));
         for index in 0..model.len() + 2 {
             prop_assert_eq!(list.get(index), model.get(index).map(Vec::as_slice));
@@ -125,6 +127,7 @@ proptest! {
         for element in &elements {
             list.push_back(&[*element], &limits_of(5));
         }
+
         let mut walk: Vec<usize> = (0..elements.len()).collect();
         if rank < 0 {
             walk.reverse();
@@ -133,6 +136,7 @@ proptest! {
         walk.retain(|&index| elements[index] == 1);
         let mut expected: Vec<usize> = walk.into_iter().skip(rank.unsigned_abs() as usize - 1).collect();
         expected.truncate(if count == 0 { usize::MAX } else { count });
+
         prop_assert_eq!(list.positions(&[1], PositionQuery { rank, count, max_len }), expected);
     }
 }

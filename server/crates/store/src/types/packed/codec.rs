@@ -29,6 +29,7 @@ pub(super) fn write_entry(out: &mut [u8], value: &[u8]) {
         bytes.copy_from_slice(value);
         return;
     }
+
     let width = varint_len(value.len());
     let mut rest = value.len();
     for at in 0..width {

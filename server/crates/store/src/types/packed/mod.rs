@@ -210,6 +210,7 @@ impl Packed {
         if index >= count {
             return data.len();
         }
+
         let mut rest = data;
         if index <= count / 2 {
             for _ in 0..index {
@@ -380,6 +381,7 @@ impl Packed {
             after = next;
             removed += 1;
         }
+
         let removed_bytes = rest.len() - after.len();
         let left = self.len() - removed;
         if at.0 == 0 {
@@ -387,6 +389,7 @@ impl Packed {
         } else {
             self.resize_byte_range(at, removed_bytes, 0);
         }
+
         self.set_header_field(4, left);
         self.shrink_if_sparse();
     }
@@ -429,6 +432,7 @@ impl Packed {
         let mut write = start;
         let mut seen = 0;
         let mut removed = 0;
+
         while let Some((bytes, after)) = codec::split_first(&self.buf[read..]) {
             let next = self.buf.len() - after.len();
             let matches = bytes == value;
@@ -443,6 +447,7 @@ impl Packed {
             }
             read = next;
         }
+
         self.buf.truncate(write);
         self.set_header_field(4, self.len() - removed);
         if removed > 0 {
@@ -489,6 +494,7 @@ impl Packed {
             *self = Self::with_back_capacity(size_class(HEADER_LEN + added));
             return;
         }
+
         let start = self.start_offset();
         let used = self.used_bytes();
         if start - HEADER_LEN >= used + added {
@@ -497,6 +503,7 @@ impl Packed {
             self.set_start_offset(HEADER_LEN);
             return;
         }
+
         let wanted = size_class(self.buf.len() + added);
         self.buf.0.reserve_exact(wanted - self.buf.len());
     }
@@ -509,11 +516,13 @@ impl Packed {
             self.buf.resize_range(HEADER_LEN..HEADER_LEN, added);
             return self.set_start_offset(self.start_offset() + added);
         }
+
         let count = self.len();
         let data = self.encoded_elements();
         let room = added.max(data.len().min(MAX_FRONT_ROOM));
         let total = size_class(HEADER_LEN + room + data.len());
         let start = total - data.len();
+
         let mut buf = Vec::with_capacity(total);
         buf.resize(start, 0);
         buf.extend_from_slice(data);

@@ -70,6 +70,7 @@ impl IntSet {
         let Err(index) = self.search(number) else {
             return false;
         };
+
         if self.bytes.is_empty() {
             self.bytes.push(width_of(number) as u8);
         }
@@ -78,6 +79,7 @@ impl IntSet {
             self.widen_and_insert(index, number);
             return true;
         }
+
         let at = 1 + index * width;
         write_int_le(self.bytes.resize_range(at..at, width), number);
         true
@@ -136,6 +138,7 @@ mod tests {
         ) {
             let mut set = IntSet::default();
             let mut model = BTreeSet::new();
+
             for (adds, number) in ops {
                 if adds {
                     prop_assert_eq!(set.insert(number), model.insert(number));
@@ -145,6 +148,7 @@ mod tests {
                 prop_assert_eq!(set.contains(number), adds);
                 prop_assert_eq!(set.len(), model.len());
             }
+
             prop_assert!(set.iter().eq(model.iter().copied()));
         }
 

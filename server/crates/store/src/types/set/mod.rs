@@ -105,6 +105,7 @@ impl Set {
         let Repr::Ints(ints) = &mut self.0 else {
             return false;
         };
+
         let admits_ints = limits.set_max_intset_entries > 0 || ints.len() > 0;
         if let Some(number) = parse_i64(member).filter(|_| admits_ints) {
             let is_new = ints.insert(number);
@@ -113,6 +114,7 @@ impl Set {
             }
             return is_new;
         }
+
         let mut digits = itoa::Buffer::new();
         let ends = [ints.get(0), ints.len().checked_sub(1).and_then(|last| ints.get(last))];
         let longest = ends.into_iter().flatten().map(|number| digits.format(number).len()).max().unwrap_or(0);
@@ -127,6 +129,7 @@ impl Set {
             self.0 = Repr::Packed(packed);
             return true;
         }
+
         self.become_table().find_or_insert_with(member, || ByteStr::new(member)).1
     }
 
@@ -141,6 +144,7 @@ impl Set {
             }
             self.0 = Repr::Table(Box::new(table));
         }
+
         match &mut self.0 {
             Repr::Table(table) => table,
             _ => unreachable!("the set was just made a table"),
@@ -197,6 +201,7 @@ impl Set {
         if self.is_empty() {
             return None;
         }
+
         let index = rng.usize(..self.len());
         match &mut self.0 {
             Repr::Table(table) => table.swap_remove_at(index).map(|removed| removed.entry),

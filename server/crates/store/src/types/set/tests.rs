@@ -52,6 +52,7 @@ proptest! {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut set = Set::new();
         let mut model = HashSet::new();
+
         for op in ops {
             match op {
                 Op::Add(member) => prop_assert_eq!(set.add(&member, &limits), model.insert(member)),
@@ -63,8 +64,10 @@ proptest! {
             }
             prop_assert_eq!(set.len(), model.len());
         }
+
         prop_assert!(model.iter().all(|member| set.contains(member)));
         prop_assert_eq!(&owned_members(&set), &model);
+
         let some: HashSet<_> = set.random_distinct(&mut rng, 5).iter().map(Item::to_vec).collect();
         prop_assert_eq!(some.len(), model.len().min(5));
         prop_assert!(some.is_subset(&model));
@@ -111,6 +114,7 @@ fn integers_beyond_64_bits_are_texts() {
 #[test]
 fn a_scan_of_a_table_is_piecewise_and_complete() {
     let set = set_of((0..1000).map(|number| format!("m{number}")));
+
     let mut cursor = 0;
     let mut seen = HashSet::new();
     let mut calls = 0;
@@ -123,6 +127,7 @@ fn a_scan_of_a_table_is_piecewise_and_complete() {
             break;
         }
     }
+
     assert_eq!((seen.len(), calls), (1000, 10));
 }
 

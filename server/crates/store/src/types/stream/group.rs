@@ -102,6 +102,7 @@ impl Group {
                 ConsumerKey(self.consumers.len() as u32 - 1)
             }
         };
+
         self.keys.insert(name.into(), key);
         key
     }

@@ -96,6 +96,7 @@ impl Log {
             let fields = self.intern_field_names(FieldNames::new(pairs.clone().map(|(name, _)| name)));
             self.begin_node(id, fields);
         }
+
         if let Some(node) = self.nodes.back_mut() {
             node.push(id, pairs, len);
         }
@@ -122,6 +123,7 @@ impl Log {
         if id <= self.last_id {
             return false;
         }
+
         let shares_fields = self.nodes.back().is_some_and(|node| node.fields.is_shared_with(fields));
         // Each stream node has its own copy of long field names. So raise the node's size limit to at least the size of
         // the names. Otherwise the copies would take most of the stream's memory.
@@ -134,12 +136,14 @@ impl Log {
         } else {
             limit
         };
+
         if !shares_fields || !self.last_node_has_room(cells.len(), limit) {
             if shares_fields && has_long_names {
                 *fields = fields.unshared();
             }
             self.begin_node(id, fields.clone());
         }
+
         if let Some(node) = self.nodes.back_mut() {
             node.push_with(id, own, cells.len(), |entry| entry.append(cells));
         }
@@ -229,10 +233,12 @@ impl Log {
                 Keep::From(_) if trim.whole_nodes_only => 0,
                 Keep::From(id) => node.iter().take_while(|entry| entry.id < id).count(),
             };
+
             let is_whole = surplus == count;
             if surplus == 0 || trim.whole_nodes_only && !is_whole || before - self.len + surplus > trim.max {
                 break;
             }
+
             self.len -= surplus;
             if !is_whole {
                 node.entries.drop_front(surplus);
@@ -240,6 +246,7 @@ impl Log {
             }
             self.nodes.pop_front();
         }
+
         before - self.len
     }
 

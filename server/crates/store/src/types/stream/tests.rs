@@ -100,16 +100,19 @@ proptest! {
     ) {
         let mut log = Log::default();
         let mut model = Vec::new();
+
         for op in ops {
             apply(op, &mut log, &mut model);
             prop_assert_eq!(log.len(), model.len());
             prop_assert_eq!(log.first_entry_id(), model.first().map(|(id, _)| *id));
             prop_assert_eq!(log.last_entry_id(), model.last().map(|(id, _)| *id));
         }
+
         prop_assert_eq!(&log.iter().map(to_owned_entry).collect::<Vec<_>>(), &model);
         for (id, pairs) in &model {
             prop_assert_eq!(log.get(*id).map(to_owned_entry), Some((*id, pairs.clone())));
         }
+
         // The ends of the ranges are ids of entries, and their neighbours.
         let ends: Vec<Id> = model.iter().flat_map(|(id, _)| [id.previous(), Some(*id), id.next()]).flatten().collect();
         for (from, to) in bounds.into_iter().filter(|_| !ends.is_empty()) {
@@ -128,6 +131,7 @@ proptest! {
         let mut group = Group::default();
         let mut model = std::collections::BTreeMap::<Id, usize>::new();
         let names = ["a", "b", "a name that is too long for its place"];
+
         for (op, ms, name) in ops {
             let id = Id { ms, seq: 1 };
             match op {
@@ -144,6 +148,7 @@ proptest! {
                     prop_assert_eq!(group.remove_consumer(names[name].as_bytes()).unwrap_or(0), count - model.len());
                 }
             }
+
             let owner = |pending: &PendingEntry| group.consumer(pending.consumer).unwrap().name().to_vec();
             let all: Vec<_> = group.pending_from(Id::MIN).map(|(id, pending)| (id, owner(pending))).collect();
             prop_assert_eq!(all, model.iter().map(|(id, of)| (*id, names[*of].into())).collect::<Vec<_>>());
@@ -152,6 +157,7 @@ proptest! {
                 prop_assert!(consumer.pending_from(Id::MIN).eq(own));
             }
         }
+
         prop_assert!(group.clone() == group);
     }
 }
@@ -171,14 +177,17 @@ fn lag_is_unknown_only_while_removed_entries_may_lie_ahead() {
     let mut log = log_with_entries(5);
     let mut group = Group::new(Id::MIN, None);
     assert_eq!(group.lag(&log), Some(5));
+
     group.advance(&log, id(1));
     assert_eq!((group.entries_read, group.lag(&log)), (Some(1), Some(4)));
+
     log.remove(id(3));
     assert_eq!(group.lag(&log), None);
     group.advance(&log, id(2));
     assert_eq!(group.entries_read, None);
     group.advance(&log, id(5));
     assert_eq!((group.entries_read, group.lag(&log)), (Some(5), Some(0)));
+
     // Once the stream is trimmed past the deleted entry 3, the lag is known again.
     log.trim(Trim::exactly(Keep::From(id(4))));
     assert_eq!(Group::new(Id::MIN, None).lag(&log), Some(2));

@@ -88,10 +88,12 @@ impl CompactZSet {
         while entries.next().is_some_and(|(candidate, other)| other < score || other == score && candidate < member) {
             offset = self.offset_of(&entries);
         }
+
         let (encoded, width) = encode_score(score);
         let is_long = member.len() >= LONG_MEMBER_LEN_MIN;
         let head_len = if is_long { 5 } else { 1 };
         let entry = self.buf.resize_range(offset..offset, head_len + width + member.len());
+
         entry[0] = ((member.len().min(LONG_MEMBER_LEN_MIN) << 2) | (width / 2 - 1)) as u8;
         if is_long {
             entry[1..head_len].copy_from_slice(&(member.len() as u32).to_le_bytes());

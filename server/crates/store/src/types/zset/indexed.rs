@@ -136,10 +136,12 @@ impl IndexedZSet {
             self.member(*id) == member
         };
         let found = self.index[self.index_part_of(hash)].find(hash, is_sought_entry).copied();
+
         let old_score = found.map(|id| self.slots[id as usize].score);
         let Some(score) = decide(old_score).filter(|score| !score.is_nan()) else {
             return Upserted::Refused;
         };
+
         match (found, old_score) {
             (Some(id), Some(old_score)) if old_score != score => {
                 self.update_score(id, old_score, score);
@@ -163,12 +165,14 @@ impl IndexedZSet {
         let Some(id) = u32::try_from(self.slots.len()).ok().filter(|&id| id != REMOVED_SLOT_ID) else {
             return Upserted::Refused;
         };
+
         if self.slots.len() == self.slots.capacity() && self.slots.len() >= CAPACITY_DOUBLING_LEN_MAX {
             self.slots.reserve_exact(self.slots.len() / 4);
         }
         let member = ByteStr::new(member);
         self.member_heap_bytes += member.heap_bytes();
         self.slots.push(MemberSlot { member, score });
+
         self.add_to_index(hash, id);
         if self.len() == INDEX_SPLIT_THRESHOLD && self.index.len() == 1 {
             self.rebuild_index();
@@ -207,11 +211,13 @@ impl IndexedZSet {
     pub(super) fn remove_id(&mut self, id: u32) -> Option<(ByteStr, f64)> {
         let score = self.slots.get(id as usize)?.score;
         self.remove_from_tree(id, score);
+
         let hash = self.hash.hash_member(self.member(id));
         let part = self.index_part_of(hash);
         if let Ok(entry) = self.index[part].find_entry(hash, |&other| other == id) {
             entry.remove();
         }
+
         let last = self.slots.len() as u32 - 1;
         if last != id {
             self.change_slot_id(last, id);
@@ -233,6 +239,7 @@ impl IndexedZSet {
             new_ids[entry.id as usize] = REMOVED_SLOT_ID;
             removed(self.member(entry.id), entry.score);
         }
+
         for (new_id, id) in (0..).zip(new_ids.iter_mut().filter(|id| **id != REMOVED_SLOT_ID)) {
             *id = new_id;
         }
@@ -243,12 +250,14 @@ impl IndexedZSet {
             *heap_bytes -= if stays { 0 } else { slot.member.heap_bytes() };
             stays
         });
+
         for table in &mut self.index {
             table.retain(|id| {
                 *id = new_ids[*id as usize];
                 *id != REMOVED_SLOT_ID
             });
         }
+
         entries.iter_mut().for_each(|entry| entry.id = new_ids[entry.id as usize]);
         self.tree = Tree::from_sorted(&entries);
         self.shrink_if_sparse();
@@ -324,6 +333,7 @@ mod tests {
         for member in &members {
             assert!(matches!(set.upsert(member, |_| Some(1.0)), Upserted::Added));
         }
+
         let compared = members.iter().map(|member| {
             let mut compared = 0;
             set.index[0].find(set.hash.hash_member(member), |_| {
@@ -333,6 +343,7 @@ mod tests {
             compared
         });
         assert!(compared.max() < Some(10));
+
         assert!(members.iter().all(|member| set.remove(member) == Some(1.0)));
         assert_eq!(set.len(), 0);
     }

@@ -83,6 +83,7 @@ impl<'a> TreeWalk<'a> {
         if rank >= set.len() {
             return walk;
         }
+
         let mut node = set.tree().root();
         let mut rest = rank;
         loop {

@@ -134,10 +134,12 @@ impl ZSet {
             Repr::Indexed(indexed) => return indexed.upsert(member, decide),
             Repr::Compact(compact) => compact,
         };
+
         let found = compact.find(member);
         let Some(score) = decide(found.map(|found| found.score)).filter(|score| !score.is_nan()) else {
             return Upserted::Refused;
         };
+
         if let Some(found) = found {
             if found.score == score {
                 return Upserted::Unchanged;
@@ -146,6 +148,7 @@ impl ZSet {
             compact.insert(member, score);
             return Upserted::Updated { old_score: found.score };
         }
+
         let too_long = member.len() > limits.zset_max_listpack_value || u32::try_from(member.len()).is_err();
         if too_long || compact.len() >= limits.zset_max_listpack_entries {
             let mut indexed = Box::new(IndexedZSet::from_compact(compact));
@@ -153,6 +156,7 @@ impl ZSet {
             self.0 = Repr::Indexed(indexed);
             return outcome;
         }
+
         compact.insert(member, score);
         Upserted::Added
     }
@@ -237,16 +241,19 @@ impl ZSet {
             Repr::Compact(compact) => return compact.remove_ranks(ranks, removed),
             Repr::Indexed(indexed) => indexed,
         };
+
         let count = ranks.end.min(indexed.len()).saturating_sub(ranks.start);
         if count == indexed.len() {
             self.iter().for_each(|(member, score)| removed(member, score));
             *self = Self::new();
             return count;
         }
+
         if count > (indexed.len() / BULK_REMOVAL_LEN_DIVISOR).max(1) {
             indexed.remove_ranks_in_bulk(ranks.start..ranks.start + count, removed);
             return count;
         }
+
         for _ in 0..count {
             let Some(id) = indexed.tree().id_at(ranks.start) else {
                 break;
@@ -268,6 +275,7 @@ impl ZSet {
             self.iter().for_each(|(member, score)| visit(member, score));
             return 0;
         };
+
         let from = match cursor {
             0 => indexed.len(),
             _ => usize::try_from(cursor).map_or(indexed.len(), |cursor| cursor.min(indexed.len())),
@@ -303,6 +311,7 @@ impl ZSet {
     pub fn random_distinct(&self, count: usize, rng: &mut fastrand::Rng) -> Vec<(&[u8], f64)> {
         let len = self.len();
         let count = count.min(len);
+
         // A Fisher-Yates shuffle that stops after `count` steps. It stores only the swapped positions, so picking a few
         // from a large set is cheap.
         let mut swapped = hashbrown::HashMap::new();
@@ -311,6 +320,7 @@ impl ZSet {
             Repr::Compact(compact) => compact.iter().collect(),
             Repr::Indexed(_) => Vec::new(),
         };
+
         for step in 0..count {
             let at = rng.usize(step..len);
             let chosen = swapped.get(&at).copied().unwrap_or(at);

@@ -130,6 +130,7 @@ proptest! {
         for member in 0u16..500 {
             set.insert(&member_name(member), f64::from(member), &limits(0));
         }
+
         let mut seen = std::collections::HashSet::new();
         let mut removals = removed.chunks(5);
         let mut cursor = 0;
@@ -140,10 +141,12 @@ proptest! {
             if cursor == 0 {
                 break;
             }
+
             for &member in removals.next().unwrap_or_default() {
                 set.remove(&member_name(member));
             }
         }
+
         prop_assert!(set.iter().all(|(member, _)| seen.contains(member)));
     }
 }
@@ -155,11 +158,13 @@ fn a_large_set_keeps_its_order_through_growth_and_decay() {
     let mut set = ZSet::new();
     let mut model = Model::default();
     let limits = EncodingLimits::default();
+
     for _ in 0..60_000 {
         let op = Op::Insert(rng.u16(..20_000), rng.i8(..));
         apply(&mut set, &mut model, &op, &limits);
     }
     check_reads(&set, &model, -50, 50, 1000, 5000);
+
     let full_bytes = set.memory_usage();
     for member in 0..19_500 {
         apply(&mut set, &mut model, &Op::Remove(member), &limits);
@@ -223,6 +228,7 @@ fn random_picks_are_distinct_and_complete() {
         for member in 0u16..100 {
             set.insert(&member_name(member), 1.0, &limits);
         }
+
         let mut rng = fastrand::Rng::with_seed(3);
         for count in [0, 1, 10, 100, 500] {
             let mut picked: Vec<_> =
@@ -231,6 +237,7 @@ fn random_picks_are_distinct_and_complete() {
             picked.dedup();
             assert_eq!(picked.len(), count.min(100));
         }
+
         assert!(set.random(&mut rng).is_some());
         assert!(ZSet::new().random(&mut rng).is_none());
     }
@@ -245,6 +252,7 @@ fn bulk_removal_equals_single_removals() {
         }
         set
     };
+
     for ranks in [0..2000, 100..2900, 1500..3000, 1..3000] {
         let mut at_once = filled();
         let mut one_by_one = filled();
@@ -253,10 +261,12 @@ fn bulk_removal_equals_single_removals() {
         for member in &removed {
             assert!(one_by_one.remove(member).is_some());
         }
+
         for member in 3000u16..3100 {
             at_once.insert(&member_name(member), f64::from(member % 10), &EncodingLimits::default());
             one_by_one.insert(&member_name(member), f64::from(member % 10), &EncodingLimits::default());
         }
+
         assert_eq!(at_once, one_by_one, "{ranks:?}");
         for (rank, (member, score)) in at_once.iter().enumerate() {
             assert_eq!(at_once.rank(member, false), Some((rank, score)), "{ranks:?}");

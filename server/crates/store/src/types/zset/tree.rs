@@ -131,6 +131,7 @@ impl Tree {
                 Node::Leaf(leaf)
             })
             .collect();
+
         while level.len() > 1 {
             let groups = split_evenly(level.len(), INNER_CAPACITY);
             let mut children = level.into_iter();
@@ -312,6 +313,7 @@ impl Leaf {
             self.insert_at(at, entry);
             return None;
         }
+
         // When appending, keep this leaf full instead of halving it, so that ascending inserts waste no space.
         let kept = if at == LEAF_CAPACITY { LEAF_CAPACITY } else { LEAF_CAPACITY / 2 };
         let mut right = self.split_off(kept);
@@ -441,12 +443,14 @@ impl InnerNode {
         if index == 0 {
             self.refresh_child_min(0);
         }
+
         let right = split?;
         self.sizes[index] = self.children[index].len() as u32;
         self.insert_child(index + 1, right);
         if self.children.len() <= INNER_CAPACITY {
             return None;
         }
+
         let appended = index + 2 == self.children.len();
         let kept = if appended { INNER_CAPACITY } else { INNER_CAPACITY / 2 };
         Some(self.split_off(kept))
@@ -483,6 +487,7 @@ impl InnerNode {
         if self.children[index].fanout() > capacity / 4 {
             return;
         }
+
         let fits = |left: usize| self.children[left].fanout() + self.children[left + 1].fanout() <= capacity * 3 / 4;
         let left = if index + 1 < self.children.len() && fits(index) {
             index
@@ -491,6 +496,7 @@ impl InnerNode {
         } else {
             return;
         };
+
         let right_size = self.sizes[left + 1];
         let right = self.remove_child(left + 1);
         self.children[left].merge_right_sibling(right);

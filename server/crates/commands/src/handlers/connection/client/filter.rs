@@ -60,6 +60,7 @@ impl<'a> Filter<'a> {
             }
             at += 1 + values;
         }
+
         if at < args.len() { Err(CommandError::Syntax) } else { Ok(filter) }
     }
 
@@ -95,6 +96,7 @@ impl<'a> Condition<'a> {
             let filter = if is_negated { format!("NOT-{}", name.to_uppercase()) } else { "provided".to_owned() };
             Err(CommandError::err(format_args!("Unknown {name} found in the {filter} filter: {text}")))
         };
+
         Ok(match option {
             b"type" => match ClientClass::from_name(value) {
                 Some(class) => Self::Class(class),

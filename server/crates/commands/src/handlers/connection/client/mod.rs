@@ -125,6 +125,7 @@ fn setinfo(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let Some(value) = to_name_if_valid(args.get(3)) else {
         return Err(CommandError::err(format_args!("{option} cannot contain spaces, newlines or special characters.")));
     };
+
     let mut facts = ctx.session.client.facts();
     *(if is_name { &mut facts.lib_name } else { &mut facts.lib_ver }) = value;
     drop(facts);
@@ -155,6 +156,7 @@ fn pause(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !all && !args.is(3, "write") {
         return Err(CommandError::err("CLIENT PAUSE mode must be WRITE or ALL"));
     }
+
     let timeout_ms =
         number::parse_i64(args.get(2)).ok_or_else(|| CommandError::err("timeout is not an integer or out of range"))?;
     let timeout_ms = u64::try_from(timeout_ms).map_err(|_| CommandError::err("timeout is negative"))?;
@@ -163,6 +165,7 @@ fn pause(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
         .checked_add(timeout_ms)
         .filter(|until_ms| i64::try_from(*until_ms).is_ok())
         .ok_or_else(|| CommandError::err("timeout is out of range"))?;
+
     ctx.node.pause.begin(until_ms, all, ctx.now_ms());
     ctx.reply.ok();
     Ok(())
@@ -184,6 +187,7 @@ fn unblock(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if args.len() == 4 && !with_error && !args.is(3, "timeout") {
         return Err(CommandError::err("CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
+
     let id = u64::try_from(args.integer(2)?).unwrap_or(0);
     let ending = RemoteUnblocks::new();
     let is_unblocked = ctx.node.blocked.unblock(&ctx.node.stats, id, with_error)
@@ -223,6 +227,7 @@ impl RemoteUnblocks {
         if self.ended.is_cancelled() || ctx.session.modes.closes {
             return on_timeout.write(&mut ctx.reply);
         }
+
         let keys = Vec::new();
         let timeout_ms = Some(Self::TIMEOUT_MS);
         let until = Some(self.ended);
@@ -252,6 +257,7 @@ fn reply(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     } else {
         return Err(CommandError::Syntax);
     }
+
     ctx.session.update_is_plain();
     Ok(())
 }
@@ -316,12 +322,14 @@ fn append_client_info_line(text: &mut String, ctx: &Ctx<'_, '_>, args: &Args<'_>
 /// `CLIENT KILL addr | filter value [filter value …]`
 fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let filter = if args.len() == 3 { Filter::of_addr(args.get(2)) } else { Filter::parse(ctx, args, true)? };
+
     let ending = RemoteUnblocks::new();
     let mut killed = 0;
     for client in ctx.node.clients.all() {
         if client.mailbox.is_closing() || !filter.selects(ctx, &client) {
             continue;
         }
+
         killed += 1;
         if client.id == ctx.session.client.id {
             // The connection closes after the reply.
@@ -331,6 +339,7 @@ fn kill(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             ending.add_client_to_await(&client);
         }
     }
+
     match args.len() {
         3 if killed == 0 => return Err(CommandError::err("No such client")),
         3 => ending.reply_when_unblocked(ctx, TimeoutReply::Ok),

@@ -32,6 +32,7 @@ pub(super) fn tracking(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult 
     } else {
         return Err(CommandError::Syntax);
     }
+
     ctx.reply.ok();
     Ok(())
 }
@@ -80,6 +81,7 @@ impl<'a> TrackingRequest<'a> {
     fn check_option_conflicts(&self, session: &Session) -> CommandResult {
         const MODE_SWITCH_ERROR_SUFFIX: &str =
             "before disabling tracking for this client, and then re-enabling it with a different mode.";
+
         let options = &self.options;
         let current = session.pushes.tracking.as_ref().map(|state| state.tracker.options);
         if !options.broadcast && !self.prefixes.is_empty() {
@@ -101,6 +103,7 @@ impl<'a> TrackingRequest<'a> {
                 "You can't switch OPTIN/OPTOUT mode {MODE_SWITCH_ERROR_SUFFIX}"
             )));
         }
+
         self.check_prefixes(session)
     }
 
@@ -111,6 +114,7 @@ impl<'a> TrackingRequest<'a> {
             self.prefixes.iter().map(|prefix| &**prefix).chain(existing).zip(0..).collect();
         // Sort, so that it is enough to compare neighbours: if any prefixes overlap, two adjacent ones do.
         all.sort_unstable();
+
         if let Some(&[one, other]) = all.array_windows().find(|[(short, _), (long, _)]| long.starts_with(short)) {
             let (first, second) = if one.1 < other.1 { (one, other) } else { (other, one) };
             let which = if second.1 < self.prefixes.len() { "another provided" } else { "an existing" };
@@ -131,6 +135,7 @@ pub(super) fn caching(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
             "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     };
+
     let (is_fitting, refusal) = if args.is(2, "yes") {
         (state.tracker.options.optin, "CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
     } else if args.is(2, "no") {
@@ -141,6 +146,7 @@ pub(super) fn caching(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     if !is_fitting {
         return Err(CommandError::err(refusal));
     }
+
     state.caching = true;
     ctx.reply.ok();
     Ok(())
@@ -178,6 +184,7 @@ pub(super) fn trackinginfo(ctx: &mut Ctx<'_, '_>) -> CommandResult {
         ];
         flags.extend(known.into_iter().filter_map(|(applies, name)| applies.then_some(name)));
     }
+
     let reply = &mut ctx.reply;
     reply.map(3);
     reply.bulk(b"flags");
@@ -185,6 +192,7 @@ pub(super) fn trackinginfo(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.bulk(b"redirect");
     reply.integer(redirect);
+
     reply.bulk(b"prefixes");
     let prefixes = state.map(|state| &state.prefixes);
     reply.array(prefixes.map_or(0, |prefixes| prefixes.len()));
