@@ -73,7 +73,8 @@ async fn start_process(node: &NodeProcess) -> Cache {
 async fn read_concurrently(tables: &[Table<u64, u64>]) {
     let mut calls = JoinSet::new();
     for key in 0..KEYS {
-        for table in tables.iter().cycle().take(3 * tables.len()).cloned() {
+        for table in tables.iter().cycle().take(3 * tables.len()) {
+            let table = table.clone();
             calls.spawn(async move { table.get(&key).await.expect("a value") });
         }
     }

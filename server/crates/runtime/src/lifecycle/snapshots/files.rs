@@ -439,8 +439,7 @@ mod tests {
     #[test]
     fn members_that_stayed_are_expected_back_also_from_a_later_stop() {
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = Settings::default();
-        settings.dir = dir.path().display().to_string();
+        let mut settings = Settings { dir: dir.path().display().to_string(), ..Settings::default() };
         settings.cluster.has_own_process = true;
         settings.cluster.configured.push("dir");
 
