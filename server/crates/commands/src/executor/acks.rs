@@ -56,11 +56,13 @@ impl Executor<'_, '_> {
         if !self.node.cluster.may_write() {
             return Err(NO_QUORUM_ERROR);
         }
+
         let awaited = &self.node.cluster.awaited;
         let wanted = self.settings.cluster.write_acks;
         if spec.is_flush() && whole_database_slot_for(db, spec).is_none() {
             return self.check_replicas_for_flush(wanted);
         }
+
         let mut fewest = wanted;
         let mut is_full = false;
         let slots = slots_of(db, spec, args, |slot| {
@@ -73,12 +75,14 @@ impl Executor<'_, '_> {
                 is_full |= self.ks.has_replica_out_of_memory(slot);
             }
         });
+
         if is_full && spec.flags.contains(Flags::DENYOOM) {
             return Err(CommandError::OutOfMemory);
         }
         if slots == Slots::None || fewest >= wanted {
             return Ok(None);
         }
+
         let place = match slots {
             Slots::One(slot) => Some(ExecutionTarget::Owner(slot)),
             _ => split_of(spec, args).map(ExecutionTarget::Split),
@@ -104,6 +108,7 @@ impl Executor<'_, '_> {
             }
             fewest = fewest.min(replicas);
         });
+
         lacking.iter().for_each(|slot| awaited.insert(*slot));
         match lacking.is_empty() {
             true => Ok(None),
@@ -130,6 +135,7 @@ impl Executor<'_, '_> {
         if wanted == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica() {
             return;
         }
+
         let mut listed = Vec::new();
         let mut lagging = Vec::new();
         self.ks.for_each_served_slot(|shard, slot| {
@@ -139,6 +145,7 @@ impl Executor<'_, '_> {
         });
         listed.retain(|(_, replicas)| wanted > 0 || invalidates && !replicas.is_empty());
         lagging.retain(|(_, replicas)| !replicas.is_empty());
+
         let group = |slots: Vec<_>| UnackedWrite::group_by_replicas(slots.into_iter(), wanted.max(1), &reply, nth);
         self.scratch.unacked.extend(group(listed));
         self.scratch.unacked.extend(group(lagging).into_iter().map(UnackedWrite::for_lagging_replicas));
@@ -172,6 +179,7 @@ impl Executor<'_, '_> {
         if self.settings.cluster.write_acks == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica() {
             return;
         }
+
         let mut written = SlotSet::default();
         self.ks.written_slots().iter().for_each(|write| written.insert(write.slot));
         for (db, spec, args) in writes {
@@ -193,6 +201,7 @@ impl Executor<'_, '_> {
         let nth = self.served.map(|served| served.nth);
         let unacked = &mut self.scratch.unacked;
         let may_lag = self.node.cluster.awaited.has_lagging_replica();
+
         self.ks.drain_written_slots(|shard, written| {
             let waiting_for = |replicas| UnackedWrite {
                 written,
@@ -204,10 +213,12 @@ impl Executor<'_, '_> {
                 is_lost: false,
                 is_optional: wanted == 0,
             };
+
             let listed = shard.listed_replica_stream_positions(written.slot);
             if wanted > 0 || invalidates && !listed.is_empty() {
                 unacked.push(waiting_for(listed));
             }
+
             let lagging = if may_lag { shard.lagging_stream_positions(written.slot) } else { Vec::new() };
             if !lagging.is_empty() {
                 unacked.push(waiting_for(lagging).for_lagging_replicas());

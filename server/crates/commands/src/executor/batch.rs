@@ -162,6 +162,7 @@ impl Batch {
         if !session.read_wait.continues {
             session.read_wait = OriginLoadWait::default();
         }
+
         let end = self.parse_and_execute_all(executor, session, input, out, mode);
         session.read_wait.continues = !matches!(end, BatchEnd::Drained);
         end
@@ -189,10 +190,12 @@ impl Batch {
                     self.find_start_of_trailing_reads(buf, *from, stop.is_none())
                 };
             }
+
             self.prefetch_entries(executor);
             if let Some(end) = self.execute(executor, session, Input { parser, buf, from }, out, mode) {
                 return end;
             }
+
             match stop {
                 None if *from < buf.len()
                     && !executor.conditions.caller.is_node()
@@ -234,6 +237,7 @@ impl Batch {
                     return BatchEnd::Close;
                 }
             }
+
             if executor.reply_bytes(out) >= mode.flush_threshold_bytes() {
                 return BatchEnd::Flush;
             }
@@ -247,6 +251,7 @@ impl Batch {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));
         let mut trailing_reads_offset = other.map_or(from, |other| other.end as usize);
+
         if is_full {
             let mut parser = RequestParser::new(RequestLimits::for_accepted_requests());
             let mut args = Vec::new();
@@ -259,6 +264,7 @@ impl Batch {
                 args.clear();
             }
         }
+
         Some(if at == buf.len() { trailing_reads_offset } else { buf.len() })
     }
 
@@ -304,6 +310,7 @@ impl Batch {
         self.args.clear();
         self.requests.clear();
         self.keys.clear();
+
         let mut at = from;
         while self.requests.len() < BATCH_LEN_MAX {
             let args_from = self.args.len();
@@ -313,6 +320,7 @@ impl Batch {
                     if let Some(place) = long.and_then(|long| self.args.get_mut(args_from + long.index)) {
                         *place = LongArg::PLACEHOLDER_RANGE;
                     }
+
                     at = end;
                     let args = Args::new(buf, &self.args[args_from..]).with_long(long);
                     let mut parsed = ParsedRequest {
@@ -332,6 +340,7 @@ impl Batch {
                 other => return Some(other),
             }
         }
+
         None
     }
 
@@ -367,6 +376,7 @@ impl Batch {
             if request.args_from == request.args_to {
                 continue;
             }
+
             let long = self.long.as_ref().filter(|_| begin == 0);
             let mut planned = PreparedCommand {
                 args: Args::new(buf, &self.args[request.args_from as usize..request.args_to as usize]).with_long(long),
@@ -384,6 +394,7 @@ impl Batch {
                 // Discard the precomputed hashes and slots: a SELECT in this batch has changed the database.
                 planned.hashed = HashedKeys::default();
             }
+
             let patience = self.load_wait_mode(request, begin, buf.len());
             let raw = if long.is_none() { buf.get(begin..request.end as usize) } else { None };
             let end = run_or_forward_request(executor, session, &planned, (raw, patience), out, mode);
@@ -393,6 +404,7 @@ impl Batch {
                 ran.add(&planned, &end);
                 executor.audit_if_flagged(session, &planned);
             }
+
             if let Some(end) = end.or_else(|| (executor.reply_bytes(out) >= full_at).then_some(BatchEnd::Flush)) {
                 ran.record_for_client_list(session);
                 // The remaining requests will be parsed again, so the parser must forget its position.
@@ -400,6 +412,7 @@ impl Batch {
                 return Some(end);
             }
         }
+
         ran.record_for_client_list(session);
         None
     }
@@ -433,6 +446,7 @@ fn run_or_forward_request(
         }
         executor.conditions.holds_messages = true;
     }
+
     let mut command_context = executor.keyspace_context_for(session);
     if let BatchMode::Serve(served) = mode {
         (command_context.write_id, command_context.reader) = (Some(served.write_id()), served.reader);
@@ -442,6 +456,7 @@ fn run_or_forward_request(
         command_context.reader = session.shield_reader(patience, command_context.now_ms);
     }
     executor.ks.begin_command(command_context);
+
     match (executor.run(session, planned, out), mode) {
         (Outcome::Blocked(blocked), _) => return Some(BatchEnd::Blocked(blocked)),
         (Outcome::Paused, _) => return Some(BatchEnd::Before(DelayReason::Pause)),
@@ -481,6 +496,7 @@ fn run_or_forward_request(
         }
         (Outcome::Done | Outcome::Unknown, _) => {}
     }
+
     session.modes.closes.then_some(BatchEnd::Close)
 }
 
@@ -543,6 +559,7 @@ fn resolve_and_prefetch(
     let Some(index) = executor.settings.command_index(args.get(0)) else { return };
     parsed.command = index;
     let Some(command) = registry::by_index(index) else { return };
+
     let key_index = command.spec.first_key;
     if key_index > 0 && args.len() > key_index as usize {
         let key = executor.ks.key(args.get(key_index as usize));
@@ -553,6 +570,7 @@ fn resolve_and_prefetch(
                 executor.node.store.prefetch_slot(key.slot);
             }
         }
+
         if !command.spec.single_key && command.spec.has_fixed_key_positions() && args.len() <= PREFETCH_ARGS_MAX {
             parsed.keys_from = keys.len() as u32;
             let first = HashedKey { index: key_index as usize, hash: key.hash, slot: key.slot };
@@ -586,6 +604,7 @@ fn hash_and_prefetch_keys(
             keys.push(first);
             continue;
         }
+
         let key = executor.ks.key(args.get(index));
         if keys.len() < PREFETCHED_KEYS_MAX && is_worth_prefetching(executor, key.slot) {
             store.prefetch_bucket(&key);
@@ -613,10 +632,12 @@ fn run_inline_request(
         }
         return Some(BatchEnd::Close);
     }
+
     let index = executor.settings.command_index(args.get(0));
     let planned = PreparedCommand { args, index, hashed: HashedKeys::default() };
     let patience = if is_last && index.is_some_and(is_read) { LoadWaitMode::Retries } else { LoadWaitMode::None };
     let end = run_or_forward_request(executor, session, &planned, (None, patience), out, mode);
+
     if !matches!(end, Some(BatchEnd::Before(_))) {
         let mut ran = ExecutedRequests::default();
         ran.add(&planned, &end);
@@ -657,6 +678,7 @@ impl Runner {
     ) -> BatchEnd {
         let now_ms = clock::unix_ms();
         session.client.note_activity(now_ms);
+
         let settings = &*self.settings;
         let caller = session.caller;
         let keeps_replies = caller.is_node() || node.cluster.routing.is_clustered();
@@ -672,6 +694,7 @@ impl Runner {
             ..Options::default()
         };
         let mut ks = Keyspace::with_options(&node.store, &node.hub, CommandContext::background_at(now_ms), options);
+
         let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
         let conditions = &mut executor.conditions;
         (conditions.caller, conditions.is_clustered) = (caller, mode.is_clustered());
@@ -682,16 +705,19 @@ impl Runner {
             (conditions.role, conditions.began_paused) = (ExpiryRole::Replica, true);
         }
         executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !conditions.guards_writes);
+
         let batch = &mut self.batch;
         let replies_from = out.len();
         // A bug in a command must affect only its own client.
         let end = catch_unwind(AssertUnwindSafe(|| batch.run(&mut executor, session, input, out, &mut mode)));
+
         executor.timer.finish(executor.stats);
         ks.release();
         node.store.trim_small_queue();
         node.memory.note_reply_buffer_size(out.capacity());
         node.memory.publish_thread_usage_unless_large();
         self.tools.stats.add_keyspace_counts(&ks.take_counts());
+
         if let BatchMode::Serve(served) = mode
             && served.is_unit
         {

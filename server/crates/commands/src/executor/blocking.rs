@@ -50,6 +50,7 @@ pub(super) fn block_on_keys(
         true => Clients::of_other_node(executor.ks.command_context().reader.id, &session.client),
         false => session.client.clone(),
     };
+
     let waiting = BlockedCommand {
         command_context: CommandContext { client_id: client.id, ..*executor.ks.command_context() },
         client,
@@ -66,9 +67,11 @@ pub(super) fn block_on_keys(
         is_replaced: false.into(),
         answer: Mutex::default(),
     };
+
     if executor.retry_age_ms().is_some() {
         executor.node.blocked.supersede_earlier_attempts(executor.ks, &waiting);
     }
+
     let is_silent = matches!(session.modes.reply_mode, ReplyMode::Off | ReplyMode::Skipping);
     executor.node.blocked.add(executor.ks, waiting, is_silent, spec.timeout_ms)
 }
@@ -107,6 +110,7 @@ fn serve_clients_blocked_on(executor: &mut Executor<'_, '_>, db: usize, bytes: &
         .ks
         .with_shard(shard, |shard| shard.waiters.as_ref().map(|waiters| waiters.queued_tickets(db, bytes)))
         .unwrap_or_default();
+
     let blocked = &executor.node.blocked;
     let mut is_gone = false;
     for ticket in line {
@@ -118,6 +122,7 @@ fn serve_clients_blocked_on(executor: &mut Executor<'_, '_>, db: usize, bytes: &
         if answer.is_none() || waiting.client.mailbox.is_closing() {
             continue;
         }
+
         match retry_blocked_command(executor, &waiting, bytes) {
             RetryOutcome::Answered(answered) => {
                 executor.stats.count_call(waiting.command);
@@ -145,15 +150,18 @@ enum RetryOutcome {
 fn retry_blocked_command(executor: &mut Executor<'_, '_>, waiting: &BlockedCommand, bytes: &[u8]) -> RetryOutcome {
     let Some(command) = registry::by_index(waiting.command) else { return RetryOutcome::StillBlocked };
     let args = waiting.args.as_args();
+
     let mut shards = Vec::new();
     let db = executor.node.store.database(waiting.command_context.db);
     rondache_request::keys::append_shards_of_keys(db, command.spec, &args, &mut shards);
     executor.ks.hold_shards(&mut shards);
+
     executor.ks.begin_command(CommandContext {
         now_ms: executor.ks.now_ms(),
         role: executor.conditions.role,
         ..waiting.command_context
     });
+
     // The slot may have moved to another owner since the change.
     let is_here = !executor.conditions.is_clustered || waiting.are_keys_local(executor.node);
     let served = match executor.ks.kind(&executor.ks.key(bytes)) {
@@ -166,6 +174,7 @@ fn retry_blocked_command(executor: &mut Executor<'_, '_>, waiting: &BlockedComma
         }
         Some(_) => rerun_handler(executor, waiting, command, &args),
     };
+
     executor.ks.release();
     served
 }
@@ -189,6 +198,7 @@ fn rerun_handler(
     let mut session = Session::for_request(waiting.client.clone(), &waiting.request_options);
     let mut reply = Vec::new();
     let messages_before = waiting.client.mailbox.received_count();
+
     executor.ks.clear_written_slots();
     let called = executor.call_handler(
         &mut session,
@@ -198,6 +208,7 @@ fn rerun_handler(
         ctx::BlockingContext::Served,
         &mut reply,
     );
+
     match called {
         (Ok(()), Some(_)) => RetryOutcome::StillBlocked,
         (Ok(()), None) => {
@@ -234,9 +245,11 @@ pub fn with_background_keyspace<R>(
     if !node.may_remove_keys(now_ms) {
         return None;
     }
+
     node.stay_awake();
     let mut ks = Keyspace::new(&node.store, &node.hub, CommandContext::background_at(now_ms));
     let result = evict(&mut ks, &node.settings.load(), &mut fastrand::Rng::new());
+
     serve_blocked_after_background_work(node, &mut ks);
     node.stats.count_outside_batch(|stats| stats.add_keyspace_counts(&ks.take_counts()));
     node.hub.tracking.flush_bcast_invalidations();

@@ -47,6 +47,7 @@ impl Executor<'_, '_> {
         if session.caller.is_on_sentinel_port() {
             return Ok(None);
         }
+
         if let Some(refusal) =
             self.node.scripts.busy.busy_error_for(spec.flags | subcommand_or_own_spec(spec, args).flags)
         {
@@ -59,11 +60,13 @@ impl Executor<'_, '_> {
             }
             return Err(refusal);
         }
+
         // Only a single node replies `LOADING`. In a cluster, requests wait until their slot is loaded.
         let is_loading = self.node.snapshots.is_loading() && !self.conditions.is_clustered;
         if is_loading && !subcommand_or_own_spec(spec, args).flags.contains(Flags::LOADING) {
             return Err(CommandError::coded("LOADING Redis is loading the dataset in memory"));
         }
+
         if session.is_resp2_subscriber() && !spec.connection.is_allowed_while_subscribed() {
             let prefix = match spec.connection {
                 ConnectionEffect::Executes => "EXECABORT Transaction discarded because of:",
@@ -74,13 +77,16 @@ impl Executor<'_, '_> {
             let text = format!("{prefix} Can't execute '{name}': only {allowed} are allowed in this context");
             return Err(CommandError::Other(text.into()));
         }
+
         if self.is_paused_for(session, spec, args) {
             return Ok(Some(Outcome::Paused));
         }
+
         if session.transaction.is_none() {
             self.node.monitor_command(session, spec, args);
             return Ok(None);
         }
+
         if subcommand_or_own_spec(spec, args).flags.contains(Flags::NO_MULTI) {
             let name = LastCommand::of(index, args).name();
             return Err(CommandError::err(format_args!("Command '{name}' not allowed inside a transaction")));
@@ -108,10 +114,12 @@ impl Executor<'_, '_> {
         let result = self.exec(session, out);
         // MONITOR shows EXEC after the commands of the transaction.
         self.node.monitor_command(session, spec, args);
+
         let outcome = result?;
         if !matches!(outcome, Outcome::Done) {
             return Ok(Some(outcome));
         }
+
         self.apply_reply_mode(session, reply_from, out);
         if self.ks.has_ready_keys() {
             blocking::serve_clients_of_ready_keys(self);
@@ -133,14 +141,17 @@ impl Executor<'_, '_> {
             // the transaction may run on another node, which does not know that address.
             debug::check_allowed(self.settings, &session.client)?;
         }
+
         if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
             return Err(CommandError::OutOfMemory);
         }
+
         if let Some(db) = selected_db(spec, args) {
             // Check the SELECT now, because it must not fail at EXEC. The commands after it are checked, and their
             // shards are locked, as if it had succeeded.
             connection::check_may_select(self.node, session, db)?;
         }
+
         let db = self.node.store.database(session.db_for_next_command());
         if !session.is_redirected(&self.node.store) || spec.is_flush() {
             let queued = self
@@ -154,6 +165,7 @@ impl Executor<'_, '_> {
         if session.is_redirected(&self.node.store) {
             self.check_transaction_redirect(session, std::iter::once((db, spec, *args)))?;
         }
+
         let Some(transaction) = &mut session.transaction else { return Ok(None) };
         let len = transaction.bytes() + args.encoded_len();
         self.node.memory.check_value_fits(len, len)?;
@@ -162,6 +174,7 @@ impl Executor<'_, '_> {
             let mut facts = session.client.facts();
             (facts.queued, facts.queued_bytes) = (Some(transaction.len()), transaction.bytes());
         }
+
         let reply_from = out.len();
         self.reply_writer(session, out).simple("QUEUED");
         self.apply_reply_mode(session, reply_from, out);
@@ -179,10 +192,12 @@ impl Executor<'_, '_> {
     ) -> CommandResult {
         let is_watching = session.watch.is_some() || session.remote.watched != Slots::None;
         let Some(transaction) = &mut session.transaction else { return Ok(()) };
+
         let changes_session = changes_session(subcommand_or_own_spec(spec, args));
         transaction.changes_session |= changes_session;
         transaction.has_keys =
             transaction.has_keys || is_watching || !changes_session && slots_of(db, spec, args, |_| {}) != Slots::None;
+
         if transaction.has_keys && transaction.changes_session {
             let name = "a transaction with keys that changes its connection's state";
             self.node.record_cluster_incompatibility(session, session.db, name, ObstacleCause::NeedsOneNode, None);

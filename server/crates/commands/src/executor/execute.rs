@@ -191,6 +191,7 @@ impl<'e, 's> Executor<'e, 's> {
             holds_messages: false,
             logged_bytes_min,
         };
+
         let ThreadResources { stats, shared_runs, scratch } = tools;
         let timer = BatchTimer::start(settings, shared_runs);
         Self { node, settings, ks, stats, timer, scratch, long: None, conditions, served: None }
@@ -280,6 +281,7 @@ impl<'e, 's> Executor<'e, 's> {
         if !spec.accepts_arg_count(args.len()) {
             return self.reject_before_handler(session, Some(index), CommandError::Arity(spec.name.into()), out);
         }
+
         if session.login.is_restricted && !checks::is_allowed_by_acl_fast_path(session, command, args)
             || spec.flags.contains(Flags::AUDITED)
         {
@@ -288,6 +290,7 @@ impl<'e, 's> Executor<'e, 's> {
                 Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }
+
         if !session.is_plain || self.conditions.began_paused || self.node.needs_command_checks() {
             match self.intercept_by_session_state(session, command, index, args, out) {
                 Ok(None) => {}
@@ -304,6 +307,7 @@ impl<'e, 's> Executor<'e, 's> {
                 Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }
+
         match self.check_and_lock(session, spec, planned, out) {
             Ok(None) => {}
             Ok(Some(outcome)) => return outcome,
@@ -312,6 +316,7 @@ impl<'e, 's> Executor<'e, 's> {
             Err(_) if self.retry_age_ms().is_some() && spec.flags.contains(Flags::WRITE) => return Outcome::Unknown,
             Err(error) => return self.reject_before_handler(session, Some(index), error, out),
         }
+
         let reply_from = out.len();
         self.ks.clear_written_slots();
         let (result, blocked) =
@@ -321,6 +326,7 @@ impl<'e, 's> Executor<'e, 's> {
             Err(CommandError::Pending) => return self.defer_command(spec, planned, reply_from, out),
             _ => {}
         }
+
         // A blocked command is counted in the statistics only when its wait ends.
         if blocked.is_none() {
             self.stats.count_call(table::counter_index_of(index, spec, args));
@@ -338,6 +344,7 @@ impl<'e, 's> Executor<'e, 's> {
                 Outcome::Done
             }
         };
+
         let answered = matches!(outcome, Outcome::Done).then_some(args);
         self.finish_command(session, spec, answered, reply_from, out);
         outcome
@@ -376,6 +383,7 @@ impl<'e, 's> Executor<'e, 's> {
             && !is_redirected
             && may_read_replicas(session);
         let remote = |place| Ok(Some(Outcome::Remote(RemoteRoute { place, reads_replica, lacks_replicas: false })));
+
         // Commands inside an open transaction are never forwarded.
         let is_routed = !is_redirected
             || !spec.single_key && subcommand_or_own_spec(spec, &planned.args).spans_cluster_at_any_port();
@@ -388,9 +396,11 @@ impl<'e, 's> Executor<'e, 's> {
                 place => return remote(place),
             }
         }
+
         if !spec.single_key && self.is_alone() && !is_redirected {
             self.record_if_cluster_would_refuse(session, spec, planned);
         }
+
         // Evict before commands that may need memory. That includes scripts (whose commands get the OOM check one by
         // one) and all hash writes, which may decompress the hash.
         let may_grow =
@@ -410,9 +420,11 @@ impl<'e, 's> Executor<'e, 's> {
                 return Ok(Some(self.defer_command(spec, planned, out.len(), out)));
             }
         }
+
         if !session.is_plain && !session.caller.is_node() && session.client.mailbox.has_pending() {
             write_pending_pushes(session, out);
         }
+
         self.lock_keys(spec, planned).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if is_redirected {
             if let Some(slot) = self.check_redirect(session, spec, planned)? {
@@ -433,6 +445,7 @@ impl<'e, 's> Executor<'e, 's> {
                 return Ok(Some(outcome));
             }
         }
+
         if self.conditions.guards_writes && spec.flags.contains(Flags::WRITE) {
             return Ok(self
                 .check_quorum_and_replicas(self.ks.database(), spec, &planned.args)?
@@ -468,6 +481,7 @@ impl<'e, 's> Executor<'e, 's> {
         let node = self.node;
         let args = &planned.args;
         let Err(error) = node.memory.check_kept_keys_limit(self.settings, db, spec, args) else { return Ok(false) };
+
         self.lock_keys(spec, planned).map_err(|Busy| node.scripts.busy.shard_busy_error())?;
         let has_moved = |slot| self.conditions.is_clustered && !node.cluster.routing.is_mine(slot);
         if first_slot_of(self.ks.database(), spec, args, &planned.hashed).is_some_and(has_moved)
@@ -475,6 +489,7 @@ impl<'e, 's> Executor<'e, 's> {
         {
             return Ok(false);
         }
+
         let waits = node.memory.awaits_kept_compression(self.settings, spec);
         if waits || !spec.flags.contains(Flags::DENYOOM) { Ok(waits) } else { Err(error) }
     }
@@ -555,10 +570,12 @@ impl<'e, 's> Executor<'e, 's> {
         if session.modes.reply_mode != ReplyMode::On {
             self.apply_reply_mode(session, reply_from, out);
         }
+
         if spec.flags.contains(Flags::WRITE) {
             if self.conditions.is_clustered {
                 self.record_write_positions(session);
             }
+
             let invalidates = self.take_shield_invalidation(out);
             if self.conditions.guards_writes || invalidates {
                 if let Some(args) = answered.filter(|_| !spec.single_key || self.ks.written_slots().is_empty()) {
@@ -570,6 +587,7 @@ impl<'e, 's> Executor<'e, 's> {
                 }
             }
         }
+
         if self.ks.has_ready_keys() {
             blocking::serve_clients_of_ready_keys(self);
         }
@@ -591,6 +609,7 @@ impl<'e, 's> Executor<'e, 's> {
         let bytes_before = self.reply_bytes(out);
         let may_remove = command.may_return_removed_data()
             && !(waiting == BlockingContext::Never && self.node.memory.is_reply_full(out.len()));
+
         // Fail an unblocked read if replies already use too much memory: one write can unblock thousands of readers.
         if waiting == BlockingContext::Served
             && command.spec.flags.contains(Flags::READONLY)
@@ -598,6 +617,7 @@ impl<'e, 's> Executor<'e, 's> {
         {
             return (Err(CommandError::ReplyTooLarge), None);
         }
+
         let mut ctx = Ctx {
             reply: self.node.memory.reply_writer(out, session.resp, may_remove),
             strings: StringReplyWriter(if waiting == BlockingContext::Arriving {
@@ -616,6 +636,7 @@ impl<'e, 's> Executor<'e, 's> {
             blocked: None,
             waiting,
         };
+
         let began = self.timer.begin_command(command.spec);
         let result = ctx.run_handler(command.handler, args, |ctx| {
             let counter = table::counter_index_of(command.index, command.spec, args);
@@ -630,6 +651,7 @@ impl<'e, 's> Executor<'e, 's> {
             }
         });
         let blocked = ctx.blocked;
+
         let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
         if reply_len.max(args.encoded_len_bound()) as u64 >= self.conditions.logged_bytes_min && blocked.is_none() {
             self.log_large_request_or_reply(session, command.spec, args, reply_len);
@@ -673,6 +695,7 @@ impl<'e, 's> Executor<'e, 's> {
         if self.node.needs_command_checks() {
             self.node.monitor_command(session, command.spec, args);
         }
+
         // Read the no-touch mode again for each command: an earlier one in the transaction may have been CLIENT
         // NO-TOUCH.
         self.ks.begin_command(CommandContext { touch: !session.modes.no_touch, ..*self.ks.command_context() });
@@ -685,6 +708,7 @@ impl<'e, 's> Executor<'e, 's> {
             }
             self.call_handler(session, command, args, HashedKeys::default(), BlockingContext::Never, out).0
         });
+
         self.stats.count_call(table::counter_index_of(index, command.spec, args));
         if let Err(error) = result {
             out.truncate(reply_from);
@@ -827,6 +851,7 @@ impl<'e, 's> Executor<'e, 's> {
         {
             return self.ks.lock(ShardsToLock::One(usize::from(first.slot) % SHARDS));
         }
+
         let shards = &mut self.scratch.shards;
         let db = self.ks.database();
         shards.clear();
@@ -834,12 +859,14 @@ impl<'e, 's> Executor<'e, 's> {
         if !shards.is_empty() {
             return self.ks.lock(ShardsToLock::Many(shards));
         }
+
         append_shards_of_keys(db, spec, &planned.args, shards);
         if shards.is_empty() {
             // SCAN and similar commands name no key, and lock one shard at a time.
             self.ks.release();
             return Ok(());
         }
+
         self.ks.lock(if uses_all_slots(db, spec, &planned.args) {
             ShardsToLock::All
         } else {
@@ -853,6 +880,7 @@ impl<'e, 's> Executor<'e, 's> {
         if self.conditions.caller == Caller::Replication {
             return;
         }
+
         let logs = &self.node.command_logs;
         let settings = self.settings;
         if args.encoded_len_bound() as u64 >= settings.request_log.effective_threshold() {
@@ -864,6 +892,7 @@ impl<'e, 's> Executor<'e, 's> {
                 settings.request_log,
             );
         }
+
         logs.large_replies.add_if_over_threshold(
             spec,
             args,

@@ -188,13 +188,16 @@ pub fn run_on(
         ..Options::default()
     };
     let mut keyspace = Keyspace::with_options(&node.store, &node.hub, command_context, options);
+
     tools.scratch.clear();
     let mut executor = Executor::new(node, &settings, &mut keyspace, tools);
     executor.conditions.guards_writes = super::acks::writes_need_replication_checks(node, &settings);
     executor.conditions.reads_replicas = settings.cluster.read_from != ReadFrom::Owner;
+
     let group = |first| RequestGroup { request_options: RequestOptions::default(), count: 1, first, requests: &[] };
     let mut served =
         command_context.write_id.map(|first| ForwardedGroupState::new(Vec::new(), &group(first), usize::MAX));
+
     let mut parser = RequestParser::new(RequestLimits::default());
     let mut out = Vec::new();
     let end = Batch::default().run(
@@ -205,6 +208,7 @@ pub fn run_on(
         &mut served.as_mut().map_or(BatchMode::Alone, BatchMode::Serve),
     );
     session.read_wait.continues = false;
+
     match end {
         BatchEnd::Blocked(_) => b"(blocked)".to_vec(),
         BatchEnd::Before(DelayReason::Pending(_)) => b"(pending)".to_vec(),

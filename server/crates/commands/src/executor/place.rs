@@ -106,6 +106,7 @@ impl Executor<'_, '_> {
         if let Some(place) = self.route_keyspace_command(db, spec, args)? {
             return Ok(place);
         }
+
         let mut runs_here = true;
         let mut visit = |slot| runs_here &= self.can_run_slot_here(slot, reads_replica);
         let mut slots = Slots::None;
@@ -117,6 +118,7 @@ impl Executor<'_, '_> {
                 slots.add(key.slot);
             }
         }
+
         match slots {
             Slots::None => Ok(ExecutionTarget::Here),
             Slots::One(_) if runs_here => Ok(ExecutionTarget::Here),

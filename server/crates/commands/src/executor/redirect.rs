@@ -69,6 +69,7 @@ pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot
         Route::Peer(_) if session.caller.is_on_replica_port() => return RedirectDecision::Proxied(slot),
         Route::Peer(_) => {}
     }
+
     moved_error_for_owner(node, session, slot).map_or(RedirectDecision::Proxied(slot), RedirectDecision::Refused)
 }
 
@@ -116,6 +117,7 @@ pub(crate) fn single_slot_of_keys(
     if !hashed.all.is_empty() {
         return require_same_slot(hashed.all.iter().map(|key| key.slot));
     }
+
     let mut slots = Vec::new();
     for_each_slot(db, spec, args, |slot| slots.push(slot));
     require_same_slot(slots.into_iter())
@@ -185,6 +187,7 @@ impl Executor<'_, '_> {
             }
             writes |= !subcommand_or_own_spec(spec, &args).flags.contains(Flags::READONLY);
         }
+
         let Some(slot) = only else { return Ok(RedirectDecision::Here) };
         let flags = if writes { Flags::WRITE } else { Flags::READONLY };
         match decide_redirect(self.node, session, flags, slot) {
@@ -231,6 +234,7 @@ mod tests {
             hostname: None,
             is_dead: false,
         };
+
         let routing = &harness.node().cluster.routing;
         let index = routing.put_peer(peer).unwrap();
         routing.set(slot_of(theirs.as_bytes()), Route::Peer(index), is_replica);
@@ -291,9 +295,11 @@ mod tests {
         assert_eq!(harness.run("GET bar"), "$-1|", "a slot of its own");
         assert!(harness.run("SET foo 1").starts_with("-MOVED 12182 127.0.0.1:8001|"));
         assert_eq!(harness.run("SET bar 1"), "-MOVED 5061 127.0.0.1:7379|", "its own redirect port");
+
         let mut harness = harness_with_peer_owning("foo", false).on_replica_port();
         harness.run("READONLY");
         assert!(harness.run("GET foo").starts_with("-TRYAGAIN "), "without other nodes to forward it to");
+
         harness.run("MULTI");
         assert_eq!(harness.run("GET foo"), "+QUEUED|");
         assert!(harness.run("SET foo 1").starts_with("-MOVED 12182 "));
@@ -304,15 +310,18 @@ mod tests {
         let mut harness = harness_with_peer_owning("bar", false);
         harness.run("SET foo 1 PX 10");
         harness.take_effects();
+
         let routing = &harness.node().cluster.routing;
         let Route::Peer(peer) = routing.route(slot_of(b"bar")) else { panic!("bar is the other node's") };
         routing.set(slot_of(b"foo"), Route::Peer(peer), true);
         harness.now_ms += 11;
+
         for line in ["READONLY", "MULTI", "GET foo"] {
             harness.run(line);
         }
         assert_eq!(harness.run("EXEC"), "*1|$-1|");
         assert_eq!(harness.take_effects(), [""; 0]);
+
         harness.node().cluster.routing.set(slot_of(b"foo"), Route::Mine, false);
         assert_eq!(harness.run("GET foo"), "$-1|");
         assert_eq!(harness.take_effects(), ["DEL foo"], "it was still there for the owner to delete");

@@ -24,6 +24,7 @@ pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
     {
         return;
     }
+
     let node = node.clone();
     let mut charge = node.memory.charge(bytes);
     tokio::spawn(async move {

@@ -59,6 +59,7 @@ impl Executor<'_, '_> {
         if !self.conditions.is_clustered || session.is_redirected(&self.node.store) {
             return Ok(ExecutionTarget::Here);
         }
+
         let watched = session.watched_slots(&self.node.store);
         let mut slots = watched;
         let mut has_own_part = false;
@@ -71,6 +72,7 @@ impl Executor<'_, '_> {
             // be split, like one that spans several slots.
             slots = Slots::Many;
         }
+
         let place = self.route_transaction_slots(slots, watched)?;
         if place == ExecutionTarget::Units {
             // Check the commands again: the node may have joined a cluster since they were queued.
@@ -87,12 +89,14 @@ impl Executor<'_, '_> {
             return Err(CommandError::err("EXEC without MULTI"));
         };
         session.update_is_plain();
+
         let executed = match self.check_and_run_transaction(session, &transaction, out) {
             // Reply `UNKNOWN` to a retry: the error would imply that nothing ran, but the first attempt may have been
             // executed.
             Err(_) if self.retry_age_ms().is_some() => Ok(Outcome::Unknown),
             executed => executed,
         };
+
         self.ks.release();
         if let Ok(Outcome::Remote(_) | Outcome::Pending) = executed {
             session.transaction = Some(transaction);
@@ -119,10 +123,12 @@ impl Executor<'_, '_> {
         if session.watched_slots(&self.node.store) == Slots::Many && !session.is_redirected(&self.node.store) {
             self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Watch, None);
         }
+
         match self.route_transaction(session, transaction)? {
             ExecutionTarget::Here => {}
             place => return Ok(Outcome::remote(place)),
         }
+
         let mut commands = Vec::with_capacity(transaction.len());
         commands.extend(resolve_queued_commands(transaction, self.node.store.database(session.db)));
         let has = |flag| commands.iter().any(|queued| queued.has_flags(flag));
@@ -133,12 +139,14 @@ impl Executor<'_, '_> {
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
             ));
         }
+
         if let Some(wait) = commands.iter().find(|queued| queued.command.spec.waits_for_replicas()) {
             // Compute WAIT's reply before the transaction locks its shards: counting the replicas needs the locks of
             // the shards that the connection has written to earlier.
             self.ks.release();
             session.remote.acknowledged = generic::wait::acknowledged_replica_count(self.node, session, &wait.args);
         }
+
         self.lock_transaction_shards(session, &commands).map_err(|Busy| self.node.scripts.busy.shard_busy_error())?;
         if self.conditions.is_clustered {
             // Check the route again now that the shards are locked. It cannot change while they are.
@@ -153,6 +161,7 @@ impl Executor<'_, '_> {
                 return Ok(executed);
             }
         }
+
         if session.is_redirected(&self.node.store) {
             let queued = commands.iter().map(|queued| (queued.db, queued.command.spec, queued.args));
             match self.check_transaction_redirect(session, queued)? {
@@ -161,6 +170,7 @@ impl Executor<'_, '_> {
                 _ => {}
             }
         }
+
         // Abort if a watched key has changed or expired. Also abort if the WATCH was set at the slot's former owner,
         // because that node does not see the key's later changes.
         let is_stale = session.remote.watched != Slots::None
@@ -172,6 +182,7 @@ impl Executor<'_, '_> {
             self.reply_writer(session, out).null_array();
             return Ok(Outcome::Done);
         }
+
         let is_slowed = self.node.memory.slows_writes()
             && self.waits_for_defragmentation(commands.iter().map(|queued| (queued.command.spec, &queued.args)));
         if is_slowed
@@ -182,6 +193,7 @@ impl Executor<'_, '_> {
             }
             return Ok(Outcome::Pending);
         }
+
         self.run_transaction_commands(session, &commands, out)
     }
 
@@ -225,6 +237,7 @@ impl Executor<'_, '_> {
                     ));
                 }
             }
+
             db = selected_db(spec, args).unwrap_or(db);
         }
         Ok(false)
@@ -234,6 +247,7 @@ impl Executor<'_, '_> {
     #[cold]
     fn recheck_permissions(&self, session: &Session, transaction: &Transaction) -> CommandResult {
         let Some(user) = &session.login.user else { return Ok(()) };
+
         let mut db = session.db;
         for queued in resolve_queued_commands(transaction, self.node.store.database(session.db)) {
             let call = Call::new(queued.command.index, &queued.args, db);
@@ -249,6 +263,7 @@ impl Executor<'_, '_> {
                     .into(),
                 ));
             }
+
             db = selected_db(queued.command.spec, &queued.args).unwrap_or(db);
         }
         Ok(())
@@ -265,10 +280,12 @@ impl Executor<'_, '_> {
         if is_guarded && let Some(place) = self.check_quorum_and_replicas_for_all(commands)? {
             return Ok(Outcome::lacking_replicas(place));
         }
+
         let mut reply_from = out.len();
         self.ks.clear_written_slots();
         self.ks.begin_transaction();
         self.reply_writer(session, out).array(commands.len());
+
         // If the transaction unsubscribes, its reply needs a place among the push messages. Pub/sub messages that are
         // already in the mailbox go before the reply, which ends their subscription. Messages and invalidations that
         // the transaction itself causes go after it. To tell the two apart, run the leading unsubscribe commands, and
@@ -283,6 +300,7 @@ impl Executor<'_, '_> {
         for queued in rest {
             self.run_queued(session, queued.command, &queued.args, &mut has_overflowed, out);
         }
+
         // Insert the earlier messages before the reply, unless CLIENT REPLY would discard them along with the reply.
         if let Some(received) = earlier_messages
             && session.modes.reply_mode == ReplyMode::On
@@ -293,6 +311,7 @@ impl Executor<'_, '_> {
             reply_from = out.len();
             out.extend_from_slice(&reply);
         }
+
         self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
         if self.conditions.caller.is_node()
             && self.ks.written_slots().is_empty()
@@ -301,6 +320,7 @@ impl Executor<'_, '_> {
         {
             self.ks.remember_noop_write_reply(slot, &out[reply_from..]);
         }
+
         if self.conditions.is_clustered {
             self.record_write_positions(session);
         }
@@ -341,9 +361,11 @@ impl Executor<'_, '_> {
             }
             append_shards_of_keys(queued.db, queued.command.spec, &queued.args, &mut shards);
         }
+
         if shards.iter().any(|shard| *shard != shards[0]) && self.is_alone() {
             self.node.record_cluster_incompatibility(session, session.db, "exec", ObstacleCause::Isolation, None);
         }
+
         for (db, key) in session.watch.iter().flat_map(|watch| watch.keys.keys()) {
             shards.push(self.node.store.key(*db, key).shard());
         }

@@ -128,12 +128,14 @@ async fn send_queue(
 ) -> io::Result<()> {
     let socket = SockRef::from(stream.socket());
     os::set_user_timeout(&socket, SEND_STALL_TIMEOUT).and(socket.set_send_buffer_size(SEND_BUFFER_BYTES))?;
+
     let mut next = Some(first);
     while let Some(mut queued) = next {
         stream.write_all(&queued.parcel.messages.frames).await?;
         stream.flush().await?;
         queued.is_sent = true;
         drop(queued);
+
         next = tokio::select! {
             biased;
             // The peer never sends on this connection, so a completed read means that it was closed.
@@ -152,12 +154,14 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut was_tracking = false;
     let mut outlets = BTreeMap::<u16, PeerQueue>::new();
     let mut ticks = node.activity.ticks(PEER_CHECK_INTERVAL);
+
     loop {
         tokio::select! {
             () = broadcasts.wait_for_message() => {}
             () = tracking.wait_tracking_enabled() => {}
             () = ticks.tick() => {}
         }
+
         broadcasts.set_has_peers(node.cluster.routing.is_clustered());
         let messages = broadcasts.take();
         let tracks = tracking.client_count() > 0;
@@ -165,6 +169,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let is_live = |index: &u16| peers.get(usize::from(*index)).is_some_and(|peer| !peer.is_dead);
         let live = || (0..peers.len() as u16).filter(is_live).map(PeerIndex);
         outlets.retain(|index, _| is_live(index));
+
         if messages.count > 0 {
             broadcasts.count_lost(messages.dropped);
             let mut has_room = messages.dropped == 0;
@@ -173,6 +178,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             for peer in live() {
                 has_room &= outlets.entry(peer.0).or_insert_with(|| PeerQueue::open(node.clone(), peer)).push(&parcel);
             }
+
             if !has_room {
                 node.cluster.problems.raise(
                     problems::ONE_TIME_PROBLEM_TTL,
@@ -181,6 +187,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 );
             }
         }
+
         if std::mem::replace(&mut was_tracking, tracks) || tracks {
             with_worker(|worker| {
                 live().for_each(|peer| worker.links.set_invalidation_subscription(peer, tracks));

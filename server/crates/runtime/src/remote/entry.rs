@@ -119,24 +119,29 @@ impl<'e> EntryNode<'e> {
         let end = worker.runner.run(self.node, self.session, input, out, BatchMode::Collect(&mut *remote));
         remote.unacked.append(&mut worker.runner.tools.scratch.unacked);
         self.session.remote.preface.take_if(|_| !matches!(end, BatchEnd::Before(_)));
+
         if remote.is_empty() && remote.unacked.is_empty() {
             worker.links.recycle_batch(remote);
             return (end, None);
         }
+
         if let Kind::Watch { is_first: true } = remote.kind {
             // The owner may still hold an old watch that this batch has ended. Release it first, or it could stand in for
             // the new one after a slot has moved there.
             worker.links.release_client_state(self.session.client.id);
         }
+
         let client = &self.session.client;
         let name = self.session.client.facts().name.clone();
         // Send the client's address and name for the owner's slow log. To decide whether a request may enter that log,
         // this node can only use its own settings. The owner may log more, so always send them if the client has a
         // name.
         remote.client = (remote.may_enter_slow_log || !name.is_empty()).then_some((client.addr, name));
+
         if self.session.read_wait.is_over {
             remote.end_read_wait();
         }
+
         let now = now();
         let patience = Duration::from_millis(worker.runner.settings.cluster.request_deadline_ms);
         let deadline = if let Kind::Wait(wait) = remote.kind { wait.deadline(now, patience) } else { now + patience };
@@ -150,17 +155,20 @@ impl<'e> EntryNode<'e> {
         let node = self.node;
         let routing = &node.cluster.routing;
         let patience = Duration::from_millis(self.worker.runner.settings.cluster.request_deadline_ms);
+
         loop {
             let Some(remote) = self.worker.links.batch_mut(key) else { return Progress::Complete };
             if remote.schedule.pause.is_some() {
                 self.worker.links.schedule_pending_retry(key, now, patience);
                 continue;
             }
+
             if let Some(reads) = remote.waiting_reads() {
                 let wait = &mut self.session.read_wait;
                 wait.is_over |= reads.is_over;
                 wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
             }
+
             // Give up the parts of a split command that are addressed to dead nodes. Do that only after the backoff,
             // and only until the deadline. Otherwise this loop could spin: the next round of a command on all keys may
             // address the same dead node again.
@@ -168,6 +176,7 @@ impl<'e> EntryNode<'e> {
             if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
                 remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
             }
+
             if remote.has_ready_message() {
                 take_published_bytes();
                 remote.publish_ready_messages(node, self.session, &mut self.worker.runner);
@@ -178,6 +187,7 @@ impl<'e> EntryNode<'e> {
                 }
                 continue;
             }
+
             if remote.unresolved == 0 && !remote.unacked.is_empty() {
                 return Progress::Written(std::mem::take(&mut remote.unacked));
             }
@@ -187,6 +197,7 @@ impl<'e> EntryNode<'e> {
                 }
                 return Progress::Complete;
             }
+
             if remote.replies.len() > BUFFERED_REPLY_BYTES_MAX {
                 if remote.ready_prefix_len() > 0 {
                     return Progress::Partial;
@@ -202,6 +213,7 @@ impl<'e> EntryNode<'e> {
                     continue;
                 }
             }
+
             if let Kind::Blocking(_) = remote.kind {
                 remote.update_blocking_deadline(now, patience);
             }
@@ -224,9 +236,11 @@ impl<'e> EntryNode<'e> {
                 remote.fail_all_unresolved(|item| timeout_failure(&node.cluster, item));
                 continue;
             }
+
             if !is_due && !remote.has_new_route(routing) || !remote.has_unsent_requests() {
                 return Progress::Waiting;
             }
+
             if node.cluster.guard.was_away_since(self.session.input_since_ms, clock::boot_ms()) {
                 remote.fail_late_writes();
             }
@@ -262,6 +276,7 @@ impl<'e> EntryNode<'e> {
                 if let Some(written) = &mut self.session.remote.written {
                     written.were_confirmed = Some(replicas >= self.worker.runner.settings.cluster.replicas as i64);
                 }
+
                 let at = remote.next_wait_poll(now, replicas, !routing.has_live_peers());
                 let Some(remote) = at.and_then(|at| links.schedule_next_poll(key, at)) else { return false };
                 push_wait_poll(routing, self.session, wait.new_request, remote);
@@ -334,6 +349,7 @@ impl<'e> EntryNode<'e> {
         let node = self.node;
         let own = &mut *self.session;
         let worker = &mut *self.worker;
+
         let request_options = remote.options_of_attempt(first, now);
         let group = RequestGroup {
             request_options,
@@ -341,6 +357,7 @@ impl<'e> EntryNode<'e> {
             first: WriteId { origin: worker.links.origin(), number: first.number },
             requests: remote.requests.get(first.request.start..last.request.end).unwrap_or_default(),
         };
+
         let preface = remote.preface(Target::Here).map(Arc::new);
         let mut from = remote.replies.len();
         let out = (&mut remote.replies, full_at);
@@ -357,9 +374,11 @@ impl<'e> EntryNode<'e> {
             }
             worker.run_group(node, (&mut session, &mut own.watch), &group, out)
         };
+
         if matches!((&remote.kind, &worker.ends[..]), (Kind::Watch { is_first: true }, [(Status::Done, _)])) {
             own.remote.watched = Slots::None;
         }
+
         let is_delayed = matches!(end, BatchEnd::Before(_));
         if let BatchEnd::Blocked(mut blocked) = end {
             blocked.is_silent = remote.items[indexes[0]].is_silent;
@@ -367,12 +386,14 @@ impl<'e> EntryNode<'e> {
             self.blocked_locally = Some(blocked);
             worker.ends.push((Status::Done, remote.replies.len()));
         }
+
         remote.written.append(&mut worker.runner.tools.scratch.written);
         for mut write in worker.runner.tools.scratch.unacked.drain(..) {
             let nth = if request_options.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = indexes.get(nth).copied();
             remote.unacked.push(write);
         }
+
         for (index, (status, end)) in indexes.iter().zip(&worker.ends) {
             match status {
                 Status::Done => remote.set_request_state(*index, State::Done { from, len: end - from }),
@@ -477,6 +498,7 @@ impl RemoteRequestCollector for RemoteBatch {
                     | ExecutionTarget::FirstReady
                     | ExecutionTarget::Rename
             );
+
         // Local writes are confirmed only at the end of the batch, so a message behind them would wait for the load, too.
         let delays_messages =
             self.has_held_messages() && spec.is_some_and(|spec| may_wait_for_load(executor, spec, planned));
@@ -485,11 +507,13 @@ impl RemoteRequestCollector for RemoteBatch {
         if (is_last || delays_messages) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
             return Some(BatchEnd::Before(DelayReason::Replies));
         }
+
         // Send the user only if the owner must check ACLs itself: for the commands of scripts, the keys that SORT's
         // patterns name, and leases. A transaction may contain the first two.
         let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE) || is_unit;
         let is_lease_checked = session.login.is_restricted && may_get_lease(executor.settings, session.db, planned);
         let user = if runs_more || is_lease_checked { session.user_id() } else { 0 };
+
         let carried = session.request_options();
         let is_noloop = session.pushes.tracking.as_mut().is_some_and(|state| {
             state.caching = false;
@@ -499,6 +523,7 @@ impl RemoteRequestCollector for RemoteBatch {
         let names_client = is_blocking || is_watch || is_watched || is_tracked || is_noloop;
         session.remote.is_held |= names_client;
         let client = if names_client { session.client.id } else { 0 };
+
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
@@ -509,6 +534,7 @@ impl RemoteRequestCollector for RemoteBatch {
             lacks_replicas,
             at,
         };
+
         let new_request = match spec {
             Some(spec) if executor.ks.is_shielding() => {
                 with_shield_reader(executor, session, spec, planned, new_request, self)
@@ -521,6 +547,7 @@ impl RemoteRequestCollector for RemoteBatch {
             _ => new_request,
         };
         self.may_enter_slow_log |= spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));
+
         let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
         match place {
             ExecutionTarget::Here => {}
@@ -603,6 +630,7 @@ impl RemoteRequestCollector for RemoteBatch {
                 push_for_all_nodes(&executor.node.cluster.routing, &planned.args, (group, merge), new_request, self);
             }
         }
+
         is_last.then_some(BatchEnd::Flush)
     }
 }
@@ -672,6 +700,7 @@ fn with_shield_reader(
     if !spec.flags.contains(Flags::SHIELDED) || new_request.request_options.client != 0 {
         return new_request;
     }
+
     let reader = executor.ks.command_context().reader;
     let is_alone = || new_request.at == 0 && remote.is_empty();
     let patience = match reader.patience {
@@ -682,6 +711,7 @@ fn with_shield_reader(
         _ if session.modes.seems_multiplexed && !is_alone() => LoadWaitMode::None,
         _ => LoadWaitMode::Retries,
     };
+
     if patience != LoadWaitMode::None
         && let Kind::Plain(plain) = &mut remote.kind
     {
@@ -723,6 +753,7 @@ fn push_single_slot_transaction(
 ) {
     let Some(queued) = session.transaction.take() else { return };
     executor.scratch.refused.insert(new_request.slot);
+
     let new_request = NewRequest { is_write: queued.has_command_with_any_flag(Flags::WRITE), ..new_request };
     remote.push(new_request, None, |requests| {
         write_request([&b"MULTI"[..]].into_iter(), requests);
@@ -768,6 +799,7 @@ fn push_split_command(
     // This node's own parts follow each other, so that they run as one batch.
     let (own, others): (SmallVec<[_; 16]>, SmallVec<[_; 16]>) =
         keys.chunk_by(|(a, _), (b, _)| a == b).partition(|of_slot| executor.node.cluster.routing.is_mine(of_slot[0].0));
+
     let mut places = Vec::with_capacity(keys.len());
     for of_slot in own.iter().chain(&others) {
         let new_request = NewRequest { slot: of_slot[0].0, ..new_request };
@@ -776,6 +808,7 @@ fn push_split_command(
         remote.push(new_request, Some(gather), |requests| write_subrequest_for_slot(args, split, of_slot, requests));
         places.extend(of_slot.iter().map(|(_, key)| key));
     }
+
     mark_slots_refused(&mut executor.scratch.refused, &keys);
     remote.gathers.push(SplitCommand {
         merge: split.merge,
@@ -804,6 +837,7 @@ fn push_for_all_nodes(
     let targets = std::iter::once((Target::Here, new_request.is_silent))
         .chain(owners.iter().map(|at| (Target::Node(*at), false)))
         .chain(others.map(|at| (Target::Node(at), group == Group::Scripting)));
+
     let gather = remote.gathers.len() as u16;
     let mut parts = 0;
     for (target, is_silent) in targets {
@@ -812,6 +846,7 @@ fn push_for_all_nodes(
         });
         parts += 1;
     }
+
     remote.gathers.push(SplitCommand {
         merge,
         parts,
@@ -836,6 +871,7 @@ pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: 
             None => asked.push((target, vec![(slot, at)])),
         }
     }
+
     let gather = remote.gathers.len() as u16;
     let parts = asked.len();
     for (target, slots) in asked {
@@ -844,6 +880,7 @@ pub(crate) fn push_wait_poll(routing: &Routing, session: &Session, new_request: 
             write_request([&b"WAIT"[..], b"0", slots.as_bytes()].into_iter(), requests);
         });
     }
+
     remote.gathers.push(SplitCommand {
         merge: Merge::Replicas,
         parts,

@@ -40,6 +40,7 @@ pub(super) fn append_blocked_state_frames(id: u64, blocked: &BlockedHandle, out:
         forward::encode_turn(id, blocked.queue_position(), out);
         let _ = frame::finish(out, begun, FRAME_LEN_MAX);
     }
+
     if !blocked.has_rewritten_args() {
         return;
     }
@@ -65,6 +66,7 @@ pub(super) async fn reply_after_replica_acks(
         let status = if write.is_lost { Status::Lost } else { Status::Unconfirmed };
         forward::set_reply_status(&mut payload, write.nth.unwrap_or(0), status);
     }
+
     late.push_frame(|frames| {
         // Cannot fail: the payload's length was checked after the requests ran.
         let _ = frame::encode(frames, kind::REPLY, 0, &payload, FRAME_LEN_MAX);
@@ -90,12 +92,14 @@ pub(super) async fn reply_when_unblocked(
         Unblocked::Moved => return late.push_reply(id, Status::Moved, &[]),
         Unblocked::Lost => return late.push_reply(id, Status::Later, &[]),
     };
+
     unacked::wait_for_replica_acks(&node, &mut answer.unacked, unacked::replica_ack_timeout(&node)).await;
     let status = match answer.unacked.first() {
         None => Status::Done,
         Some(write) if write.is_lost => Status::Lost,
         Some(_) => Status::Unconfirmed,
     };
+
     late.push_frame(|frames| append_write_positions_frame(id, &answer.written, frames));
     late.push_reply(id, status, &answer.reply);
 }

@@ -45,6 +45,7 @@ impl SplitCommand {
         if self.merge == Merge::AnyOk && replies.iter().any(|reply| reply.is_ok_and(is_success_reply)) {
             return ReplyWriter::new(out, version).ok();
         }
+
         let failed = replies.iter().find(|reply| !reply.is_ok_and(is_success_reply)).copied();
         match failed {
             None => {
@@ -109,6 +110,7 @@ impl SplitCommand {
                         }
                     }
                 }
+
                 reply.array(elements.len());
                 for element in elements {
                     match element {
@@ -139,6 +141,7 @@ pub(super) fn may_have_run(reply: Result<&[u8], ForwardFailure>) -> bool {
 fn merge_counter_maps(parts: &[&[u8]], is_duration: fn(&[u8]) -> bool, reply: &mut ReplyWriter<'_>) {
     let first = parts.first().copied().unwrap_or_default();
     reply.raw(&first[..first.len() - parse_reply_header(first).map_or(0, |(_, rest)| rest.len())]);
+
     let by_name: Vec<BTreeMap<_, _>> = parts.iter().map(|part| pairs(part).collect()).collect();
     for (name, value) in pairs(first) {
         let values: Vec<&[u8]> = by_name.iter().filter_map(|part| part.get(name).copied()).collect();

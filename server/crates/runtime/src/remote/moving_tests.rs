@@ -95,8 +95,10 @@ impl Owner {
         let request_options = RequestOptions { is_unit: true, client: 7, ..request_options };
         encoder.push_request(&mut payload, request_options, Self::ID.number, &encode_requests(&INCR_TRANSACTION));
         encoder.finish(&mut payload);
+
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
         self.serving.handle_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
+
         loop {
             let (frame, len) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
             if frame.kind == kind::REPLY {
@@ -176,12 +178,14 @@ impl TestEntryNode {
         entry.set_route(Route::Peer(PEER));
         let watch = entry.start_waiting_batch(&["WATCH k"]);
         assert_eq!(entry.make_progress(watch), None);
+
         let frame = entry.take_frame();
         let mut reply = Vec::new();
         let mut encoder = ReplyEncoder::begin(&mut reply, frame, 1);
         reply.extend_from_slice(b"+OK\r\n");
         encoder.end_reply(&mut reply, Status::Done);
         encoder.finish(&mut reply, Status::Done);
+
         entry.worker.links.on_reply_frame(PEER, &reply, entry.now).unwrap();
         assert_eq!(entry.make_progress(watch).as_deref(), Some("+OK|"));
         entry
@@ -300,15 +304,18 @@ fn transaction_that_waits_for_replicas_is_aborted_only_if_a_watched_key_changes(
         settings.cluster.write_acks = 1;
         let mut entry = TestEntryNode::new(settings);
         entry.node.cluster.awaited.set_achievable_replica_count(1);
+
         assert_eq!(entry.run_batch(&["WATCH k"]), None, "its own node watches");
         let exec = entry.start_waiting_batch(&INCR_TRANSACTION);
         assert_eq!(entry.make_progress(exec), None, "there is no replica yet");
+
         let lowered = entry.node.settings.update(|settings| {
             settings.cluster.write_acks = 0;
             Ok::<_, ()>(())
         });
         lowered.unwrap();
         entry.worker.runner.settings.refresh(&entry.node.settings);
+
         entry.run_as_other_client(change);
         entry.now = entry.worker.links.batch_mut(exec).unwrap().schedule.retry_at.unwrap();
         assert_eq!(entry.make_progress(exec).as_deref(), Some(reply), "{change}");
@@ -321,21 +328,26 @@ fn blocked_command_that_loses_its_owner_gets_the_full_deadline_again() {
     let deadline = Duration::from_millis(entry.node.settings.load().cluster.request_deadline_ms);
     entry.set_route(Route::Peer(PEER));
     let waits = entry.start_waiting_batch(&["BLPOP k 0"]);
+
     for _ in 0..2 {
         assert_eq!(entry.make_progress(waits), None);
         entry.take_frame();
+
         entry.now += 10 * deadline;
         entry.worker.links.on_link_lost(PEER, entry.now);
         entry.set_route(Route::Parked);
         assert_eq!(entry.make_progress(waits), None, "it waits for the slot's next owner");
+
         entry.now += deadline - Duration::from_millis(1);
         assert_eq!(entry.make_progress(waits), None);
         entry.set_route(Route::Peer(PEER));
     }
+
     assert_eq!(entry.make_progress(waits), None);
     entry.worker.links.on_link_lost(PEER, entry.now);
     entry.set_route(Route::Parked);
     assert_eq!(entry.make_progress(waits), None);
+
     entry.now += deadline;
     assert!(entry.make_progress(waits).is_some(), "no owner was to be reached");
 }
@@ -352,15 +364,18 @@ fn next_owner_gets_a_blocked_command_with_the_rest_of_its_timeout() {
         entry.set_route(Route::Peer(PEER));
         let waits = entry.start_waiting_batch(&[line]);
         assert_eq!(entry.make_progress(waits), None);
+
         let frame = entry.take_frame();
         if let Some(rewritten) = rewritten {
             let mut payload = Vec::new();
             encode_rewritten(frame, &encode_requests(&[rewritten]), &mut payload);
             entry.worker.links.on_rewritten_request_frame(PEER, &payload).unwrap();
         }
+
         entry.now += Duration::from_secs(20);
         entry.worker.links.on_link_lost(PEER, entry.now);
         entry.now += Duration::from_secs(1);
+
         assert_eq!(entry.make_progress(waits), None);
         assert_eq!(show_reply(&entry.take_requests().1), show_reply(&encode_requests(&[rest])), "{line}");
     }

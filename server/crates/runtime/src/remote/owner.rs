@@ -104,6 +104,7 @@ impl PeerConnection {
         let socket = stream.socket();
         let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3);
         SockRef::from(socket).set_tcp_keepalive(&keepalive)?;
+
         let client = node.clients.create_unregistered(socket.peer_addr()?, socket.local_addr()?, clock::unix_ms());
         Ok(Self {
             stream,
@@ -169,6 +170,7 @@ impl PeerConnection {
             if std::task::ready!(self.poll_send_unsent(cx)).is_err() {
                 return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
             }
+
             let serving = &mut self.serving;
             serving.late.drain_and_register_waker(cx, out);
             let mut slice_began = None;
@@ -184,6 +186,7 @@ impl PeerConnection {
                 self.published.push(frame.payload.into());
                 Ok(())
             });
+
             if serving.may_have_backlog
                 && read.is_pending()
                 && self.inbox.is_empty()
@@ -191,11 +194,13 @@ impl PeerConnection {
             {
                 serving.note_drained();
             }
+
             match read {
                 Poll::Pending if out.is_empty() => return Poll::Pending,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending | Poll::Ready(Ok(())) => {}
             }
+
             serving.node.hub.tracking.flush_bcast_invalidations();
             if !out.is_empty() {
                 let sent = match Pin::new(&mut self.stream).poll_write(cx, out) {
@@ -206,6 +211,7 @@ impl PeerConnection {
                 self.charge.set_if_large(self.unsent.capacity());
                 out.clear();
             }
+
             if let Some(began) = slice_began {
                 // Charge only the first message to the memory budget. The later ones are small, because they all fitted
                 // into one socket read.
@@ -220,6 +226,7 @@ impl PeerConnection {
         if self.unsent.is_empty() {
             return Pin::new(&mut self.stream).poll_flush(cx);
         }
+
         while !self.unsent.is_empty() {
             let sent = std::task::ready!(Pin::new(&mut self.stream).poll_write(cx, &self.unsent))?;
             if sent == 0 {
@@ -227,6 +234,7 @@ impl PeerConnection {
             }
             self.unsent.advance(sent);
         }
+
         self.unsent = BytesMut::new();
         self.charge.set(0);
         Pin::new(&mut self.stream).poll_flush(cx)
@@ -324,6 +332,7 @@ impl LinkServer {
         if !self.admit_frame() || out.len() > REPLY_BYTES_PER_READ_MAX {
             return reply_retry_later(forward.id, count, out);
         }
+
         let start = out.len();
         let begun = frame::begin(out, kind::REPLY, 0);
         let mut encoder = ReplyEncoder::begin(out, forward.id, count);
@@ -345,6 +354,7 @@ impl LinkServer {
             }
         }
         encoder.finish(out, Status::Later);
+
         let mut written = Vec::new();
         late::append_write_positions_frame(forward.id, &worker.runner.tools.scratch.written, &mut written);
         if !worker.runner.tools.scratch.unacked.is_empty() && out.len() - start <= FRAME_LEN_MAX {
@@ -355,6 +365,7 @@ impl LinkServer {
             tokio::spawn(late::reply_after_replica_acks(self.node.clone(), payload, unacked, self.late.clone()));
             return Ok(());
         }
+
         if frame::finish(out, begun, FRAME_LEN_MAX).is_err() {
             return write_reply_too_long_errors(forward.id, count, out);
         }
@@ -406,6 +417,7 @@ impl LinkServer {
         if request_options.is_unit && out.len() >= full_at {
             return Ok(false);
         }
+
         let client = request_options.client;
         let mut own = None;
         let mut held = None;
@@ -421,16 +433,19 @@ impl LinkServer {
             own.remote.preface.clone_from(&self.session.remote.preface);
             own
         };
+
         let unacked_before = worker.runner.tools.scratch.unacked.len();
         let end = worker.run_group(&self.node, (session, &mut held), group, (out, full_at));
         if let Some(watch) = held {
             self.watches.insert(client, watch);
         }
+
         // Convert each unacknowledged write's request index from within this group to within the whole frame.
         for write in &mut worker.runner.tools.scratch.unacked[unacked_before..] {
             let nth = if group.request_options.is_unit { 0 } else { write.nth.unwrap_or(0) };
             write.nth = Some(encoder.reply_count() + nth);
         }
+
         encoder.end_replies(out, &worker.ends);
         match end {
             BatchEnd::Close => return Err(io::Error::other("a peer's requests are malformed")),
@@ -537,6 +552,7 @@ mod tests {
         node.store.init_slot_states();
         node.store.set_records_effects(true);
         let mut wire = SocketlessLink::new(&node);
+
         let mut send = |number, is_retry, request: &[u8]| {
             let mut payload = Vec::new();
             let mut encoder = ForwardEncoder::begin(&mut payload, number, 2);
@@ -549,6 +565,7 @@ mod tests {
             encoder.finish(&mut payload);
             wire.handle_request_frame(kind::FORWARD, &payload).unwrap()
         };
+
         let pop = b"*3\r\n$5\r\nBLPOP\r\n$1\r\nq\r\n$1\r\n0\r\n";
         assert_eq!(frame::decode(&send(1, false, pop), FRAME_LEN_MAX).unwrap().unwrap().0.kind, kind::TURN);
         send(2, false, b"*3\r\n$5\r\nRPUSH\r\n$1\r\nq\r\n$3\r\njob\r\n");
@@ -561,6 +578,7 @@ mod tests {
         let transaction = [b"*1\r\n$5\r\nMULTI\r\n", set, b"*1\r\n$4\r\nEXEC\r\n"].concat();
         let node = Node::new(Settings::default());
         node.cluster.routing.set_refuses_writes(true);
+
         for (request, is_unit) in [(set, false), (&transaction, true)] {
             let answer = |is_retry| {
                 send_forwarded_request(
@@ -569,6 +587,7 @@ mod tests {
                     request,
                 )
             };
+
             let (status, error_len) = answer(false);
             assert!(status == Status::Done && error_len > 0, "{status:?}");
             assert_eq!(answer(true), (Status::Unknown, 0));

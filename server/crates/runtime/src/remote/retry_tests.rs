@@ -62,6 +62,7 @@ impl Owner {
     fn send(&mut self, line: &str, number: u64, tried_ms_ago: Option<u32>) -> (Status, String) {
         let mut request = Vec::new();
         write_request(line.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(), &mut request);
+
         let mut payload = Vec::new();
         let mut out = Vec::new();
         let mut encoder = ForwardEncoder::begin(&mut payload, 1, WRITE_ID_ORIGIN);
@@ -72,8 +73,10 @@ impl Owner {
         };
         encoder.push_request(&mut payload, request_options, number, &request);
         encoder.finish(&mut payload);
+
         let frame = Frame { kind: kind::FORWARD, flags: 0, payload: &payload };
         self.serving.handle_frame(&mut Worker::without_sockets(&self.node), frame, &mut out).unwrap();
+
         loop {
             let (frame, len) = frame::decode(&out, FRAME_LEN_MAX).unwrap().unwrap();
             if frame.kind == kind::REPLY {

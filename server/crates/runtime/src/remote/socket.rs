@@ -90,6 +90,7 @@ async fn connect_and_serve(node: &Arc<Node>, peer: PeerIndex) -> io::Result<()> 
         stream = connect(node, peer) => stream?,
         () = peer_is_dead => return Err(io::ErrorKind::HostUnreachable.into()),
     };
+
     let mut socket =
         Socket { node: node.clone(), peer, stream, inbox: FrameReassembler::new(node), has_yielded: false };
     loop {
@@ -127,6 +128,7 @@ impl Socket {
     fn poll(&mut self, cx: &mut Context<'_>, worker: &mut Worker) -> Poll<io::Result<()>> {
         let node = &self.node;
         let peer = self.peer;
+
         let mut reads = 0;
         let mut now = None;
         loop {
@@ -140,17 +142,20 @@ impl Socket {
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Ready(Ok(())) => node.hub.tracking.flush_bcast_invalidations(),
             }
+
             reads += 1;
             if reads == READS_BEFORE_YIELD {
                 cx.waker().wake_by_ref();
                 break;
             }
         }
+
         self.has_yielded =
             !self.has_yielded && worker.links.waiting_batch_count() > 1 && !worker.links.queued(peer).is_empty();
         if self.has_yielded {
             return Poll::Ready(Ok(()));
         }
+
         loop {
             let queued = worker.links.queued(peer);
             if queued.is_empty() {
@@ -163,12 +168,14 @@ impl Socket {
                 Poll::Ready(Ok(len)) => worker.links.consume_sent_bytes(peer, len),
             }
         }
+
         if !worker.links.queued(peer).is_empty() || worker.links.has_counted_memory() {
             worker.links.count_memory(&node.memory);
         }
         if let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx) {
             return Poll::Ready(Err(error));
         }
+
         if worker.links.register_link_waker(peer, cx.waker()) {
             Poll::Pending
         } else {
@@ -260,6 +267,7 @@ impl FrameReassembler {
             }
             return Poll::Ready(Ok(()));
         }
+
         if let Some(skipped) = &mut self.skipped {
             let room = skipped.missing_len.min(scratch.len());
             let len = ready!(poll_read_some(cx, stream, &mut scratch[..room]))?;
@@ -269,6 +277,7 @@ impl FrameReassembler {
             }
             return Poll::Ready(Ok(()));
         }
+
         let before = self.pending.len();
         self.pending.resize(before + before.clamp(READ_SIZE_MIN, READ_SIZE_MAX), 0);
         self.charge.set_if_large(self.pending.capacity());
@@ -276,6 +285,7 @@ impl FrameReassembler {
         let len = if let Poll::Ready(Ok(len)) = &read { *len } else { 0 };
         self.pending.truncate(before + len);
         ready!(read)?;
+
         let used = for_each_complete_frame(&self.pending, each)?;
         self.pending.drain(..used);
         if used > 0 {
@@ -283,6 +293,7 @@ impl FrameReassembler {
             evict_in_steps(&self.node, used);
             self.charge.set_if_large(self.pending.capacity());
         }
+
         if self.pending.is_empty() {
             SPARE_FRAME_BUFFER.set(std::mem::take(&mut self.pending));
         } else if self.pending.len() > MEDIUM_REQUEST_BYTES_MAX {
@@ -297,6 +308,7 @@ impl FrameReassembler {
     fn skip_reply_without_room(&mut self) -> Option<SkippedFrame> {
         let (header, beginning) = self.pending.split_first_chunk()?;
         let header = Header::decode(header, FRAME_LEN_MAX).ok()?;
+
         // Other buffers may be copied at the same moment: the batch's earlier replies move when this one is appended.
         let memory = &self.node.memory;
         let others = (memory.in_flight_bytes() as usize).saturating_sub(self.charge.bytes());
@@ -304,6 +316,7 @@ impl FrameReassembler {
         if header.kind != kind::REPLY || memory.has_container_room_for(needed) {
             return None;
         }
+
         let mut skipped = SkippedFrame::new(header);
         skipped.skip(beginning).ok()?;
         self.pending = Reply::complete_with(beginning, format!("-{}\r\n", CommandError::ReplyTooLarge).as_bytes())?;
@@ -340,6 +353,7 @@ async fn run_timer(node: Arc<Node>) {
     let routing = &node.cluster.routing;
     let earlier_tick = with_worker(|worker| worker.links.early_tick_notifier());
     let mut ticks = node.activity.ticks(super::links::TICK_IDLE);
+
     loop {
         let seen = routing.change_count();
         let next_tick = with_worker(|worker| {
@@ -349,6 +363,7 @@ async fn run_timer(node: Arc<Node>) {
             spawn_link_tasks(&node, worker);
             worker.links.next_tick()
         });
+
         let is_idle = node.activity.is_idle() && with_worker(|worker| worker.links.waiting_batch_count() == 0);
         tokio::select! {
             () = routing.wait_for_change(seen) => {}

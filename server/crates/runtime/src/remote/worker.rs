@@ -72,21 +72,25 @@ impl Worker {
             let Some(user) = self.runner.settings.users.by_id(id) else { return BatchEnd::Flush };
             session.login.user = Some(user.clone());
         }
+
         if group.request_options.is_watched {
             // The watch is missing if its link broke or its slot has moved. Changes may have been missed then.
             session.watch = Some(held.take().unwrap_or_else(Watch::broken));
         }
+
         let mut served = ForwardedGroupState::new(std::mem::take(&mut self.ends), group, full_at);
         let parser = &mut RequestParser::new(RequestLimits::for_accepted_requests());
         let mut from = 0;
         let input = Input { parser, buf: group.requests, from: &mut from };
         let end = self.runner.run(node, session, input, out, BatchMode::Serve(&mut served));
         self.ends = served.ends;
+
         // A rejected transaction is sent again as a whole, and needs its watch then.
         session.transaction = None;
         if let Some(replaced) = session.watch.take().and_then(|watch| held.replace(watch)) {
             end_watch(replaced, &mut node.keyspace());
         }
+
         match end {
             BatchEnd::Drained if from < group.requests.len() => return BatchEnd::Close,
             BatchEnd::Before(DelayReason::Pause) => self.ends.push((Status::Paused, out.len())),

@@ -53,6 +53,7 @@ impl Connection {
         if received + missing <= SMALL_BUFFER_BYTES_MAX || self.has_more || self.refusal.is_some() {
             return true;
         }
+
         // Skip the check while a long argument is being received: its length was checked before its first byte.
         if let Some(len_max) = self.incoming.is_none().then(|| memory.request_len_max())
             && received + missing > len_max
@@ -60,9 +61,11 @@ impl Connection {
             (self.refusal, self.long_arg, self.over_budget_read) = (Some(CommandError::NoRoom(len_max)), None, None);
             return true;
         }
+
         if !self.read_ahead.is_empty() {
             return true;
         }
+
         // If the client has stopped sending, release its overdraft (its right to exceed the memory budget), so that
         // another client can have it. But keep it if the request already holds much memory. Otherwise several large
         // requests could exceed the budget together.
@@ -71,6 +74,7 @@ impl Connection {
         self.over_budget_read.take_if(|over_budget_read| {
             over_budget_read.is_medium != is_medium || holds_little && over_budget_read.received == received
         });
+
         if let Some(OverBudgetRead { overdraft, received: before, due, .. }) = self.over_budget_read.as_deref_mut() {
             let earned_ms = received.saturating_sub(std::mem::replace(before, received)) / RECEIVE_BYTES_PER_MS_MIN;
             let earned = *due + Duration::from_millis(earned_ms as u64);
@@ -81,6 +85,7 @@ impl Connection {
             }
             return now <= *due;
         }
+
         Self::wait_for_input_or_message(&self.transport, &self.session, true).await;
         let mut granted = pin!(memory.acquire_overdraft(received + missing));
         while !memory.fits_in_flight_budget(missing) && !self.session.client.mailbox.is_closing() {
@@ -111,6 +116,7 @@ impl Connection {
             }
             Err(_) => return BatchEnd::Close,
         }
+
         self.pending.shrink_to(4 * READ_BUF_LEN);
         BatchEnd::Drained
     }

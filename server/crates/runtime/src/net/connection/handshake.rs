@@ -29,6 +29,7 @@ impl Connection {
             () = Self::wait_for_input_or_message(&self.transport, &self.session, false) => return false,
             outcome = timeout(HANDSHAKE_TIMEOUT, stream.handshake(&turns)) => outcome,
         };
+
         let client = &self.session.client;
         let error = match outcome {
             Ok(Ok(())) => None,
@@ -39,10 +40,12 @@ impl Connection {
             self.node.incidents.log_failed_tls_handshake(client.addr, &error);
             return false;
         }
+
         // Check and reset the login with the current users. They may have changed during the handshake, for example
         // because the node has joined its cluster.
         let refusal = listener::connection_refusal(&self.node, client.addr.ip());
         self.session.log_out(&self.node.settings.load().users);
+
         // A refusal is sent only after the handshake, because the client could not read it earlier.
         let Some(refusal) = refusal else {
             if let Some(certificate) = stream.peer_certificate() {
@@ -53,6 +56,7 @@ impl Connection {
             self.session.input_since_ms = away_until_ms;
             return true;
         };
+
         self.node.stats.count_refused_connection();
         self.unsent.extend(refusal.as_bytes());
         self.write_unsent().await;

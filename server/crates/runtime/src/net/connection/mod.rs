@@ -111,6 +111,7 @@ impl Connection {
         let transport = Arc::new(accepted.into_transport(node)?);
         let client = node.clients.register(peer, local, transport.fd(), clock::unix_ms());
         standin::register_connection(&client, &transport);
+
         let settings = node.settings.load();
         if let Transport::Unix(_) = &*transport {
             client.facts().unix_socket = Some(settings.unix_socket.as_str().into());
@@ -118,9 +119,11 @@ impl Connection {
         // `uses_tls` selects whether the client is given the nodes' TLS ports or their plain ports. If there is no
         // plain port, even a client on the Unix socket gets the TLS ports.
         client.publish_uses_tls(uses_tls || !settings.has_plain_port);
+
         let mut session = Session::for_new_connection(client, purpose, &settings.users);
         session.input_since_ms = waiting_since_ms;
         session.client.publish_is_redirecting(session.caller.is_redirected());
+
         Ok(Self {
             node: node.clone(),
             transport,
@@ -160,6 +163,7 @@ impl Connection {
                 true => poll_fn(|cx| with_worker(|worker| self.poll_serve_batch(cx, worker))).await,
                 false => Box::pin(self.resume_request_within_budget()).await,
             };
+
             self.session.client.publish_awaits_replies(true);
             if let Some(key) = self.remote.take()
                 && !self.wait_for_remote(key, &mut end).await
@@ -169,6 +173,7 @@ impl Connection {
             if !self.unsent.is_empty() && !self.write_unsent().await {
                 return self.abandon_if_blocked(&end);
             }
+
             let goes_on = match end {
                 BatchEnd::Drained | BatchEnd::Flush => true,
                 BatchEnd::Blocked(blocked) => self.wait_blocked(blocked).await,
@@ -178,6 +183,7 @@ impl Connection {
             if !goes_on {
                 return;
             }
+
             let received = self.session.client.received_bytes() - received_before;
             if received >= YIELD_AFTER_READ_BYTES
                 || self.published_bytes >= PUBLISH_THROTTLE_BYTES
@@ -193,11 +199,13 @@ impl Connection {
         if !self.wait_for_read_budget().await {
             return BatchEnd::Close;
         }
+
         let is_reading_over_budget = self.over_budget_read.is_some();
         let turn = poll_fn(|cx| with_worker(|worker| self.poll_serve_batch(cx, worker)));
         if !is_reading_over_budget {
             return turn.await;
         }
+
         let end = tokio::time::timeout(admission::CHECK_INTERVAL, turn).await.unwrap_or(BatchEnd::Drained);
         // Release the right to exceed the memory budget, because the connection is about to wait for something other
         // than input.
@@ -243,8 +251,10 @@ impl Connection {
         if let Some(reason) = self.drain_mailbox(out) {
             return Poll::Ready(self.begin_close(worker, reason, out));
         }
+
         let turn = self.read_and_execute(cx, worker, read_buf, out);
         self.node.hub.tracking.flush_bcast_invalidations();
+
         if let Some(remote) = self.remote {
             // Hold back the local replies until the remote replies have arrived, to keep the order.
             worker.links.batch_mut(remote).into_iter().for_each(|remote| {
@@ -253,18 +263,21 @@ impl Connection {
             });
             return turn;
         }
+
         self.end_backlog_if_drained();
         // Append the push messages that the commands have caused, after their replies.
         if let Some(reason) = self.drain_mailbox(out) {
             _ = turn.map(|end| self.abandon_if_blocked(&end));
             return Poll::Ready(self.begin_close(worker, reason, out));
         }
+
         if !out.is_empty() && (self.close_if_over_output_limit(worker, out.len()) || !self.send(worker, out)) {
             self.unsent.clear();
             worker.runner.long.iter_mut().for_each(|long| long.truncate(0));
             _ = turn.map(|end| self.abandon_if_blocked(&end));
             return Poll::Ready(BatchEnd::Close);
         }
+
         match turn {
             Poll::Pending if !self.unsent.is_empty() => Poll::Ready(BatchEnd::Drained),
             // The mailbox still has push messages. Return `Ready`, so that the caller polls again at once.
@@ -293,6 +306,7 @@ impl Connection {
         if self.incoming.is_some() {
             return self.receive_arg(cx, worker, read_buf, out);
         }
+
         let is_fresh = self.pending.is_empty();
         // After a long argument, read only a little, so that the next one can go straight into its own blocks. With TLS
         // that saves nothing, because the input is copied anyway.
@@ -305,9 +319,11 @@ impl Connection {
             Ok(len) => len,
         };
         self.count_received(worker, len);
+
         if !is_fresh {
             return Poll::Ready(self.execute_pending(worker, out));
         }
+
         let mut from = 0;
         let turn = self.execute(worker, &read_buf[..len], &mut from, out);
         self.buffer_unexecuted_input(worker, &read_buf[from..len]);
@@ -345,12 +361,14 @@ impl Connection {
         if self.refusal.is_some() {
             return self.discard_refused_request(out);
         }
+
         self.update_buffer_stats();
         let mut pending = std::mem::take(&mut self.pending);
         let mut from = 0;
         worker.runner.batch.long = self.long_arg.take();
         let turn = self.execute(worker, &pending, &mut from, out);
         self.long_arg = worker.runner.batch.long.take().filter(|_| from == 0);
+
         if self.ends_in_long_arg(worker) {
             self.buffer_unexecuted_input(worker, &pending[from..]);
         } else {
@@ -362,11 +380,13 @@ impl Connection {
             }
             self.pending = pending;
         }
+
         if let Some(overdraft) = self.over_budget_read.take_if(|_| from > 0) {
             // Count the request as queued first. Otherwise the next one would find the queues empty, and follow at once.
             self.recount_buffer_memory();
             drop(overdraft);
         }
+
         if self.pending.len() > worker.runner.settings.query_buffer_len_max {
             tracing::warn!(client = self.session.client.id, "closing a client that reached the query buffer limit");
             return BatchEnd::Close;
@@ -398,6 +418,7 @@ impl Connection {
         self.session.reload_user_if_acl_changed(&worker.runner.settings.users);
         standin::sync_session(&self.node, &mut self.session);
         self.parser.set_limits(self.session.request_limits(&worker.runner.settings));
+
         let end = if !self.node.cluster.routing.is_clustered() {
             let input = Input { parser: &mut self.parser, buf, from };
             worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
@@ -421,6 +442,7 @@ impl Connection {
             self.parser.restart();
             BatchEnd::Before(DelayReason::Thaw)
         };
+
         self.has_more = !matches!(end, BatchEnd::Drained | BatchEnd::Close);
         end
     }
@@ -441,6 +463,7 @@ impl Connection {
             self.is_draining = true;
             return BatchEnd::Close;
         }
+
         if reason != CloseReason::OutputLimit {
             // Best effort: try once to send the remaining output before closing.
             let _ = self.unsent.send(&self.transport);
@@ -460,6 +483,7 @@ impl Connection {
         if must_wait {
             return true;
         }
+
         let sent = if has_long { self.unsent.send(&self.transport) } else { self.transport.try_write(out) };
         let sent = match sent {
             Ok(sent) => sent,
@@ -467,6 +491,7 @@ impl Connection {
             Err(_) => return false,
         };
         self.count_sent(worker, sent);
+
         match if has_long { 0 } else { out.len() - sent } {
             0 => {}
             1..REPLY_BUFFER_RETAINED_MAX => self.unsent.extend(&out[sent..]),
@@ -519,6 +544,7 @@ impl Connection {
             evict_in_steps(&self.node, self.counted_bytes - bytes);
         }
         self.set_charged_buffer_bytes(bytes);
+
         let client = &self.session.client;
         let long = self.incoming.as_ref().map_or(0, |arg| arg.string.received_len());
         let apart = long + self.read_ahead.len() * READ_BUF_LEN;
@@ -583,12 +609,15 @@ mod tests {
         let peer = client.local_addr().ok();
         let accepted =
             Accepted { socket: client.into(), peer, purpose: PortKind::Main, uses_tls: false, waiting_since_ms: 0 };
+
         let connection = Connection::new(accepted, &node).unwrap();
         assert_eq!(node.clients.len(), 1);
+
         let task = tokio::spawn(async move {
             let _connection = connection;
             panic!("as a bug would");
         });
+
         assert!(task.await.is_err());
         assert_eq!(node.clients.len(), 0);
     }

@@ -60,13 +60,16 @@ impl Connection {
             self.pending.extend_from_slice(rest);
             return;
         };
+
         let (head, begin) = rest.split_at(bulk.start);
         let header_at = head.iter().rposition(|&byte| byte == b'$').unwrap_or_default();
         self.pending.extend_from_slice(&head[..header_at]);
         self.pending.extend_from_slice(b"$0\r\n");
+
         let (begin, behind) = begin.split_at(begin.len().min(bulk.len));
         self.pending.extend_from_slice(behind);
         self.parser.restart();
+
         self.incoming = Some(IncomingArg { index: bulk.index, string: IncomingString::new(bulk.len, begin) });
         self.finish_long_arg_if_complete();
     }
@@ -92,12 +95,14 @@ impl Connection {
                 Err(_) => return Poll::Ready(BatchEnd::Close),
             }
         };
+
         self.count_received(worker, len);
         self.finish_long_arg_if_complete();
         if self.incoming.is_some() {
             self.session.client.note_activity(rondache_system::clock::unix_ms());
             return Poll::Ready(BatchEnd::Drained);
         }
+
         self.pending.extend_from_slice(&read_buf[..len - missing]);
         Poll::Ready(self.execute_pending(worker, out))
     }

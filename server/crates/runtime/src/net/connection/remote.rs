@@ -51,6 +51,7 @@ impl Connection {
         if interruptions.is_blocking {
             self.session.client.begin_remote_wait();
         }
+
         loop {
             let may_read = self.may_read_while_blocked();
             let poll = |cx: &mut Context<'_>| {
@@ -80,6 +81,7 @@ impl Connection {
                 Some(Progress::Waiting) => self.take_input_while_blocked(may_read).await,
                 None => false,
             };
+
             if !goes_on {
                 with_worker(|worker| drop(worker.links.remove(key)));
                 return false;
@@ -117,30 +119,36 @@ impl Connection {
                 unblock(worker, key, id, true);
             }
         }
+
         let mut entry = EntryNode::new(&self.node, &mut self.session, worker);
         let progress = entry.make_progress(key, Instant::now());
         self.published_bytes += entry.published_bytes;
         if let Some(blocked) = entry.blocked_locally.take() {
             *end = BatchEnd::Blocked(blocked);
         }
+
         spawn_link_tasks(&self.node, worker);
         if self.remote_charge.bytes() > 0 {
             worker.links.count_memory(&self.node.memory);
         }
+
         let Some(remote) = worker.links.batch_mut(key).filter(|_| matches!(progress, Progress::Waiting)) else {
             return Poll::Ready(Some(progress));
         };
         self.remote_charge.set_if_large(remote.memory_usage());
         remote.schedule.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+
         if interruptions.ends_on_client_input && self.transport.poll_input_or_eof(cx).is_ready() {
             interruptions.ends_on_client_input = false;
             self.session.modes.seems_multiplexed |= remote.may_be_waiting_for_load();
             worker.links.end_load_wait(key, id);
             cx.waker().wake_by_ref();
         }
+
         if !interruptions.is_blocking || interruptions.is_killed {
             return Poll::Pending;
         }
+
         let with_error = self
             .session
             .client
@@ -151,6 +159,7 @@ impl Connection {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let has_input = has_mail || may_read && self.transport.poll_readable(cx).is_ready();
         if has_input { Poll::Ready(Some(Progress::Waiting)) } else { Poll::Pending }
     }
@@ -167,8 +176,10 @@ impl Connection {
             });
             !self.close_if_over_output_limit(worker, out.len()) && self.send(worker, &mut out)
         });
+
         self.update_buffer_stats();
         let is_sent = is_sent && self.write_unsent().await;
+
         with_worker(|worker| {
             let deadline = worker.links.batch_mut(key).and_then(|remote| remote.schedule.deadline.as_mut());
             deadline.into_iter().for_each(|deadline| *deadline += began.elapsed());
@@ -184,6 +195,7 @@ impl Connection {
             return false;
         }
         let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.batch_mut(key)) else { return false };
+
         // Parse only the first request: a command that may block is alone in its batch.
         let request = remote.requests.as_slice();
         let mut ranges = Vec::new();
@@ -191,8 +203,10 @@ impl Connection {
         let args =
             if let Kind::FirstReady(waiting) = &remote.kind { waiting.args() } else { Args::new(request, &ranges) };
         let Some((_, command)) = registry::by_name(args.get(0)).filter(|_| parsed.is_ok()) else { return false };
+
         let call = Call::new(command.index, &args, self.session.db);
         let Err(denial) = user.check(&call) else { return false };
+
         let (index, args) = call.command();
         self.node.note_denial(&self.session.client, user, &call, denial, Where::TopLevel, LastCommand::of(index, args));
         true
@@ -213,6 +227,7 @@ impl Connection {
                 });
             }
         }
+
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
         if remote.may_outlast_request_deadline() && remote.items.first().is_some_and(|pop| pop.is_write) {
@@ -220,10 +235,12 @@ impl Connection {
             // that reply, because no client caches a popped element.
             self.queue_push_messages(u64::MAX);
         }
+
         let are_replies_in_order = remote.are_replies_in_order();
         if !are_replies_in_order {
             remote.assemble_replies(&mut out);
         }
+
         if let Kind::Transaction(transaction) = &remote.kind {
             forget_watch(&mut self.session, &mut self.node.keyspace());
             if let Some(db) = transaction.selects.filter(|_| remote.is_committed()) {
@@ -232,10 +249,12 @@ impl Connection {
             }
         }
         self.session.note_written(&remote.written);
+
         let replies = if are_replies_in_order { &mut remote.replies } else { &mut out };
         if self.session.client.mailbox.is_killed() && replies.ends_with(UNBLOCKED_ERROR) {
             replies.truncate(replies.len() - UNBLOCKED_ERROR.len());
         }
+
         // Clear the blocked state before sending the reply. Once the client has the reply, it may block again. A CLIENT
         // UNBLOCK must then apply to the new wait, and not to this finished one.
         self.session.client.end_remote_wait();
@@ -245,6 +264,7 @@ impl Connection {
         if !is_sent {
             self.unsent.clear();
         }
+
         worker.out = Some(out).filter(|out| out.capacity() <= REPLY_BUFFER_RETAINED_MAX).unwrap_or_default();
         worker.links.recycle_batch(remote);
         self.update_buffer_stats();

@@ -55,6 +55,7 @@ impl Connection {
             if self.is_draining {
                 return self.transport.poll_writable(cx).map(|ready| ready.is_ok());
             }
+
             // Register first, then check. Otherwise an order to close in between would be missed.
             self.session.client.mailbox.register_waker(cx.waker());
             if self.session.client.mailbox.is_closing() {
@@ -63,6 +64,7 @@ impl Connection {
             if let Poll::Ready(ready) = self.transport.poll_writable(cx) {
                 return Poll::Ready(ready.is_ok());
             }
+
             // The first tick marks the client as stalled. Later ticks retry reading ahead, in case memory is free
             // again.
             let ticks = ticks.get_or_insert_with(|| interval_at(Instant::now() + STALLED_AFTER, STALLED_AFTER));
@@ -82,12 +84,14 @@ impl Connection {
         // Read ahead only while the bytes in flight would fit into the memory budget a second time. So half of the
         // budget stays free for other clients' large requests.
         let has_room = |memory: &Memory| memory.fits_in_flight_budget(memory.in_flight_bytes() as usize);
+
         while self.read_ahead.len() < chunks_max && has_room(&self.node.memory) {
             let unfilled = self.read_ahead.pop_back_if(|last| last.len() < READ_BUF_LEN);
             let mut chunk = unfilled.unwrap_or_else(|| Vec::with_capacity(READ_BUF_LEN));
             let read =
                 self.transport.poll_readable(cx).map(|ready| ready.and_then(|()| self.transport.try_read(&mut chunk)));
             self.read_ahead.extend(Some(chunk).filter(|chunk| !chunk.is_empty()));
+
             match read {
                 Poll::Ready(Ok(len @ 1..)) => {
                     self.session.client.note_activity(clock::unix_ms());

@@ -65,6 +65,7 @@ impl Connection {
                 }
             }
         };
+
         match unblocked {
             Unblocked::Answered(answer) => self.send_unblocked_reply(answer, blocked.is_silent).await,
             Unblocked::Moved => {
@@ -106,11 +107,13 @@ impl Connection {
         self.queue_push_messages(messages_before);
         self.session.client.count_command();
         self.session.note_written(&written);
+
         unacked::wait_for_replica_acks(&self.node, &mut unacked, unacked::replica_ack_timeout(&self.node)).await;
         if let Some(write) = unacked.first() {
             reply.clear();
             write_failure(write.failure(), false, &mut reply);
         }
+
         if !is_silent {
             self.unsent.extend(&reply);
         }
@@ -151,6 +154,7 @@ impl Connection {
         let node = self.node.clone();
         let _waiting = node.pause.register_paused_client();
         self.session.client.facts().is_blocked = true;
+
         let goes_on = loop {
             let may_read = self.may_read_while_blocked();
             let has_input = tokio::select! {
@@ -165,6 +169,7 @@ impl Connection {
                 break false;
             }
         };
+
         self.session.client.facts().is_blocked = false;
         goes_on
     }
@@ -186,13 +191,16 @@ impl Connection {
         if self.drain_mailbox(&mut mail).is_some() {
             return false;
         }
+
         self.unsent.extend(&mail);
         if !self.write_unsent().await {
             return false;
         }
+
         if !may_read || !self.may_read_while_blocked() {
             return true;
         }
+
         let mut buf = [0; 4096];
         match self.transport.try_read(&mut &mut buf[..]) {
             Ok(0) => false,

@@ -102,12 +102,14 @@ impl RemoteBatch {
             }
             self.items.push(item);
         }
+
         gather.parts = self.items.len();
         let has_progress = std::mem::replace(&mut walk.earlier_parts, gather.parts) < gather.parts;
         if is_last || walk.missing == SlotMask::none() {
             self.kind = Kind::default();
             return None;
         }
+
         self.request_missing_slots(routing);
         Some(has_progress)
     }
@@ -118,6 +120,7 @@ impl RemoteBatch {
         let shares = &mut walk.shares;
         let mut at = 0;
         let mut is_down = false;
+
         shares.clear();
         for slot in walk.missing.iter() {
             let route = routing.route(slot);
@@ -130,10 +133,12 @@ impl RemoteBatch {
             }
             shares[at].1.insert(slot);
         }
+
         // Shuffle the nodes, because RANDOMKEY returns the first node's key.
         fastrand::shuffle(shares);
         self.items.extend(shares.iter().map(|(target, _)| RemoteRequest { target: *target, ..walk.request.clone() }));
         (self.unresolved, self.gathers[0].parts) = (shares.len(), self.items.len());
+
         if is_down {
             self.fail_all_unsent(ForwardFailure::Down);
         }

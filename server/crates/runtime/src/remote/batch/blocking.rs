@@ -36,15 +36,18 @@ impl RemoteBatch {
         let Kind::Blocking(blocking) = &mut self.kind else { return };
         let times_out_at = blocking.times_out_at;
         let was_at_owner = std::mem::replace(&mut blocking.is_at_owner, is_at_owner);
+
         if is_at_owner {
             self.schedule.deadline = times_out_at.map(|at| at + patience);
         } else if was_at_owner {
             self.schedule.deadline = Some(times_out_at.map_or(now, |at| at.min(now)) + patience);
+
             // Owners remember write ids only for a limited time, so a retry that looks old could fail with `UNKNOWN`. A
             // command may have been blocked for long. But if the old owner ran it and the reply was lost, that happened
             // only moments ago. So count the request's age from the loss of the owner.
             let lost_at = now.checked_sub(Duration::from_millis(FAILURE_DETECTION_MAX_MS)).unwrap_or(now);
             self.schedule.began = self.schedule.began.max(lost_at);
+
             // Send only the remaining timeout to the next owner.
             let rest_ms = times_out_at.map(|at| at.saturating_duration_since(now).as_millis() as u64);
             if let Some(request) = rest_ms.and_then(|rest_ms| reencode_with_timeout(&self.requests, rest_ms)) {

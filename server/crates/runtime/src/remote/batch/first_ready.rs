@@ -89,6 +89,7 @@ impl RemoteBatch {
             Ok(of_exec) => reply.extend_from_slice(of_exec.strip_prefix(b"*1\r\n").unwrap_or(of_exec)),
             Err(failure) => write_failure(failure, false, &mut reply),
         }
+
         if reply == waiting.null_reply() {
             if let Some(last_reply) = waiting.stopped_with {
                 reply = last_reply.to_vec();
@@ -97,6 +98,7 @@ impl RemoteBatch {
                 return Some(at);
             }
         }
+
         self.items.first_mut()?.state = State::Done { from: 0, len: reply.len() };
         self.replies = reply;
         None

@@ -204,6 +204,7 @@ impl RemoteBatch {
     pub(crate) fn push(&mut self, new_request: NewRequest, gather: Option<u16>, write: impl FnOnce(&mut Vec<u8>)) {
         let from = self.requests.len();
         write(&mut self.requests);
+
         let NewRequest { slot, target, request_options, is_write, is_blocking, is_silent, lacks_replicas, at } =
             new_request;
         self.unresolved += 1;
@@ -397,6 +398,7 @@ impl RemoteBatch {
             buffer.clear();
             buffer.shrink_to(BUFFER_KEPT_MAX);
         }
+
         self.items.clear();
         self.items.shrink_to(1024);
         self.gathers.clear();
@@ -404,6 +406,7 @@ impl RemoteBatch {
         self.held_messages = 0;
         self.unacked.clear();
         self.written.clear();
+
         (self.may_enter_slow_log, self.client) = (false, None);
         (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
         self.schedule = RetrySchedule::new(self.schedule.began, None);
@@ -530,6 +533,7 @@ impl RemoteBatch {
     pub(crate) fn fail_writes_lacking_replicas(&mut self) -> bool {
         let lacking = |item: &&RemoteRequest| item.state == State::Waiting && item.lacks_replicas;
         let slots: Vec<u16> = self.items.iter().filter(lacking).map(|item| item.slot).collect();
+
         let mut is_freed = false;
         for index in 0..self.items.len() {
             let item = &self.items[index];
@@ -644,6 +648,7 @@ impl RemoteBatch {
             let behind =
                 |at: &usize| self.items[*at].slot == slot && matches!(self.items[*at].state, State::Done { .. });
             let behind: Vec<usize> = (index + 1..self.items.len()).filter(behind).collect();
+
             // Retry only if no later write to this slot has succeeded. Such a write ran at another owner, and the retry
             // would run after it, out of order.
             if slot != NO_SLOT && !behind.iter().any(|at| self.items[*at].is_write) {
@@ -661,6 +666,7 @@ impl RemoteBatch {
         ranges.sort_unstable_by_key(|(range, _)| range.start);
         // Replace each reply only once, although a command that wrote to several slots has an entry for each.
         ranges.dedup_by(|(one, _), (other, _)| one == other);
+
         // Replace from back to front, so that the earlier ranges stay valid.
         for (range, failure) in ranges.into_iter().rev() {
             let mut error = Vec::new();
@@ -720,6 +726,7 @@ impl RemoteBatch {
         let copied = self.write_leading_replies(len, out);
         self.local.drain(..copied);
         self.items.drain(..len);
+
         let replies = std::mem::take(&mut self.replies);
         for item in &mut self.items {
             item.at -= copied;
@@ -739,6 +746,7 @@ impl RemoteBatch {
         while let Some(item) = self.items[..len].get(index) {
             out.extend_from_slice(self.local.get(copied..item.at).unwrap_or_default());
             copied = item.at;
+
             match item.gather.map(usize::from) {
                 Some(transaction) if item.request_options.is_unit => {
                     let transaction = &self.transactions[transaction];
@@ -762,6 +770,7 @@ impl RemoteBatch {
                 }
             }
         }
+
         copied
     }
 

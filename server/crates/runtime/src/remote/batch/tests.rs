@@ -58,11 +58,13 @@ fn only_the_slots_that_have_moved_or_lost_their_owner_are_asked_for_again() {
             false => resolve_with_reply(&mut remote, 1, &[b"$2048\r\n", &[0; 2048][..], b"\r\n:0\r\n"].concat()),
         }
         [5, 6].into_iter().for_each(|slot| routing.set(slot, Route::Peer(PeerIndex(1)), false));
+
         assert_eq!((remote.next_all_slots_round(&routing), remote.unresolved), (Some(true), 1));
         assert_eq!(
             (reply_covering_assigned_slots(&mut remote, 1, 3), remote.next_all_slots_round(&routing)),
             (1, None)
         );
+
         let mut out = Vec::new();
         remote.assemble_replies(&mut out);
         assert_eq!(out, b":10\r\n");
@@ -147,12 +149,14 @@ fn merged_reply(merge: Merge, is_write: bool, parts: &[PartResult<'_>]) -> Strin
         remote.push(NewRequest { slot: index as u16, is_write, ..new_request(0) }, Some(0), |_| {});
     }
     remote.gathers.push(SplitCommand { merge, parts: parts.len(), places: Vec::new(), is_resp3: false });
+
     for (index, part) in parts.iter().enumerate() {
         match part {
             Ok(reply) => resolve_with_reply(&mut remote, index, reply),
             Err(failure) => remote.set_request_state(index, State::Failed(*failure)),
         }
     }
+
     let mut out = Vec::new();
     remote.assemble_replies(&mut out);
     String::from_utf8(out).unwrap()
@@ -176,6 +180,7 @@ fn split_write_has_an_unknown_outcome_if_only_some_parts_ran() {
         Err(ForwardFailure::TooLong),
         Ok(b"-OOM command not allowed when used memory > 'maxmemory'.\r\n"),
     ];
+
     for (merge, ran) in [(DEL_MERGE, &b":1\r\n"[..]), (MSET_MERGE, b"+OK\r\n")] {
         for not_run in not_run {
             for parts in [[Ok(ran), not_run], [not_run, Ok(ran)], [not_run, Err(ForwardFailure::OutcomeUnknown)]] {
@@ -248,11 +253,13 @@ fn lost_write_without_an_id_has_an_unknown_outcome() {
     remote.local.extend_from_slice(b"+1\r\n+2\r\n");
     remote.push(NewRequest { slot: NO_SLOT, target: Target::Here, ..new_request(8) }, None, |_| {});
     resolve_with_reply(&mut remote, 0, b"+3\r\n");
+
     remote.retry_or_fail_unconfirmed_writes(&[
         unconfirmed_write(None, 0..4, false),
         unconfirmed_write(None, 4..8, true),
         unconfirmed_write(Some(0), 0..0, true),
     ]);
+
     let mut out = Vec::new();
     remote.assemble_replies(&mut out);
     let unconfirmed = ForwardFailure::Unconfirmed;

@@ -145,11 +145,13 @@ impl CrossSlotTransaction {
         let begins_in = usize::from(self.request_options.db);
         let mut db = begins_in;
         let mut has_fed = false;
+
         for (spec, args) in queued {
             let selected = selected_db(spec, &args);
             db = selected.unwrap_or(db);
             let clears = has_fed && deletes_keys(spec);
             has_fed |= earliest_stage(spec) == Stage::Feeding;
+
             let mut add = |slot: u16, write_to: &dyn Fn(&mut Vec<u8>)| {
                 let index = *by_slot.entry(slot).or_insert(self.units.len() as u32);
                 if index as usize == self.units.len() {
@@ -157,12 +159,14 @@ impl CrossSlotTransaction {
                     let requests = Vec::new();
                     self.units.push(SlotUnit { slot, stage, requests, len: 0, db: begins_in, is_write: false });
                 }
+
                 let unit = &mut self.units[index as usize];
                 if unit.db != db && selected.is_none() {
                     write_request([&b"SELECT"[..], db.to_string().as_bytes()].into_iter(), &mut unit.requests);
                     unit.len += 1;
                 }
                 unit.db = db;
+
                 unit.stage = match unit.stage {
                     Stage::Watched => Stage::Watched,
                     Stage::Usual if clears && !unit.is_write => Stage::Clearing,
@@ -170,10 +174,12 @@ impl CrossSlotTransaction {
                     stage => stage.max(earliest_stage(spec)),
                 };
                 unit.is_write |= spec.flags.contains(Flags::WRITE);
+
                 write_to(&mut unit.requests);
                 unit.len += 1;
                 ReplyLocation { unit: index, element: unit.len - 1 }
             };
+
             let mut parts = Vec::new();
             let mut gather = None;
             match (slots_of(database.sibling_database(db), spec, &args, |_| {}), split_of(spec, &args)) {
@@ -183,6 +189,7 @@ impl CrossSlotTransaction {
                         let slot = of_slot.first().map_or(NO_SLOT, |(slot, _)| *slot);
                         parts.push(add(slot, &|requests| write_subrequest_for_slot(&args, split, of_slot, requests)));
                     }
+
                     let places = if split.merge == Merge::Positions {
                         keys.iter().map(|(_, key)| *key).collect()
                     } else {
@@ -197,8 +204,10 @@ impl CrossSlotTransaction {
                     parts.push(add(NO_SLOT, &|requests| write(spec, &args, requests)));
                 }
             }
+
             self.commands.push(Command { parts, gather, is_write: spec.flags.contains(Flags::WRITE) });
         }
+
         self.sort_by_stage();
     }
 
@@ -249,6 +258,7 @@ impl CrossSlotTransaction {
         let version = if self.request_options.is_resp3 { RespVersion::V3 } else { RespVersion::V2 };
         let mut reply = ReplyWriter::new(out, version);
         let replies: Vec<_> = (first..first + self.started_units).map(|index| remote.reply(index)).collect();
+
         match replies.first() {
             // A watched key has changed.
             Some(Ok(null))
@@ -260,6 +270,7 @@ impl CrossSlotTransaction {
             Some(first) if !replies.iter().any(|reply| may_have_run(*reply)) => return write_part(*first, &mut reply),
             _ => {}
         }
+
         let replies: Vec<_> = replies.into_iter().map(|reply| reply.map(split_exec_reply)).collect();
         let part = |part: &ReplyLocation| match replies.get(part.unit as usize) {
             Some(Ok(Ok(elements))) => {
@@ -269,6 +280,7 @@ impl CrossSlotTransaction {
             Some(Err(failure)) => Err(*failure),
             None => Ok(STAGE_SKIPPED_ERROR),
         };
+
         reply.array(self.commands.len());
         for command in &self.commands {
             match (&command.gather, command.parts.first()) {
@@ -350,6 +362,7 @@ mod tests {
             lacks_replicas: false,
             at: 0,
         };
+
         let mut units =
             CrossSlotTransaction::new(new_request.request_options, watched.map(|key| slot_of(key.as_bytes())));
         let spec = |args: &Args<'_>| registry::by_index(lookup(args.get(0)).unwrap()).unwrap().spec;
@@ -357,6 +370,7 @@ mod tests {
         units.group_commands_by_slot(Database::default(), queued, |_, args, requests| {
             write_request(args.from(0), requests)
         });
+
         let mut remote = RemoteBatch {
             kind: Kind::Transaction(Transaction { new_request, selects: None }),
             transactions: vec![units],

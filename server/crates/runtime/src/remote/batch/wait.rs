@@ -81,9 +81,11 @@ impl RemoteBatch {
         self.items.clear();
         self.gathers.clear();
         self.unresolved = 0;
+
         if wait.new_request.is_silent {
             return;
         }
+
         let mut reply = ReplyWriter::new(&mut self.local, RespVersion::V2);
         match with_error {
             true => reply.raw(UNBLOCKED_ERROR),

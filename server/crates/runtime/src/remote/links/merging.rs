@@ -181,11 +181,13 @@ impl Links {
             rest.split_off(..len).filter(|_| status == Status::Done && len <= SHARED_REPLY_LEN_MAX)
         };
         let replies: SmallVec<[_; 16]> = reply.into_iter().flat_map(Reply::statuses_and_lens).map(usable).collect();
+
         for MergedReads { key, frame, nth } in all {
             let bytes = replies.get(nth).copied().flatten();
             let mut served = 0;
             let mut command = 0;
             let Some(remote) = self.batch_mut(key) else { continue };
+
             let from = remote.replies.len();
             let mut last = 0;
             for index in 0..remote.items.len() {
@@ -193,6 +195,7 @@ impl Links {
                 if item.state != (State::Sent { peer, frame }) {
                     continue;
                 }
+
                 command = item.mergeable_as.take().unwrap_or(command);
                 // If the shield is in use (`reader != 0`), send the read itself instead of copying a miss. The owner
                 // must see each reader of a missing key, because a FETCH may be loading it.
@@ -205,10 +208,12 @@ impl Links {
                 remote.set_request_state(index, state);
             }
             remote.replies.extend_from_slice(bytes.unwrap_or_default());
+
             if remote.schedule.pause.is_none() && !remote.waiting_reads().is_some_and(|reads| reads.has_waited) {
                 remote.schedule.retry_at = None;
             }
             remote.wake();
+
             let item = remote.items.get(last).filter(|_| served > 0);
             if let Some(sample) = item.and_then(|item| {
                 HotKeySample::from_request(item.request_options.db, remote.requests.get(item.request.clone())?, served)

@@ -229,6 +229,7 @@ impl Links {
         } else {
             link.out.drain(..len);
         }
+
         if link.out.len() < LINK_QUEUE_BYTES_MAX / 2 && !link.wants_room.is_empty() {
             for key in std::mem::take(&mut link.wants_room) {
                 if let Some(remote) = self.batch_mut(key) {
@@ -506,12 +507,14 @@ impl Links {
         remote.schedule.retry_at = None;
         // Read the change counter before the routes, so that a concurrent route change is not missed.
         remote.schedule.seen_route_changes = routing.change_count();
+
         self.decided.clear();
         let mut frames = SmallVec::<[OpenFrame; 2]>::new();
         let mut is_held_up = false;
         // The slots in which a read awaits a copy of another read's reply. Later requests for these slots must not
         // overtake the waiting read.
         let mut following = SmallVec::<[u16; 4]>::new();
+
         for index in 0..remote.items.len() {
             let item = &mut remote.items[index];
             item.seen = (item.target == Target::Owner).then(|| routing.route(item.slot));
@@ -525,11 +528,13 @@ impl Links {
                 }
                 State::Waiting => {}
             }
+
             let mut decision = self.decide_route(key, &remote.items[index], routing, now);
             if decision == RoutingDecision::Unreachable {
                 remote.retarget_to_owner(index);
                 decision = self.decide_route(key, &remote.items[index], routing, now);
             }
+
             match decision {
                 _ if remote.items[index].was_lost_at_two_dead_peers(routing) => {
                     remote.fail_if_unsent(index, ForwardFailure::TwoOwnersDied);
@@ -579,6 +584,7 @@ impl Links {
                 }
             }
         }
+
         self.finish_frames(&mut remote, frames);
         if is_held_up {
             self.park_batch(&mut remote, now);
@@ -623,6 +629,7 @@ impl Links {
             (Target::Owner, Some(decision)) => return decision,
             (Target::Owner, None) => {}
         }
+
         let decision = match routing.route(item.slot) {
             Route::Mine => RoutingDecision::Here,
             Route::Parked => RoutingDecision::Hold,
@@ -663,24 +670,28 @@ impl Links {
             }
         };
         let frame = &mut frames[at];
+
         let request_options = remote.options_of_attempt(&remote.items[index], now);
         let item = &mut remote.items[index];
         if item.number == 0 {
             item.number = frame.next;
             frame.next += 1;
         }
+
         if item.request_options.client != 0 {
             let holders = self.holders.entry(item.request_options.client).or_default();
             if !holders.contains(&peer) {
                 holders.push(peer);
             }
         }
+
         item.request_options = request_options;
         item.state = State::Sent { peer, frame: frame.number };
         let link = &mut self.links[usize::from(peer.0)];
         link.silent_since.get_or_insert(now);
         let request = remote.requests.get(item.request.clone()).unwrap_or_default();
         frame.encoder.push_request(&mut link.out, item.request_options, item.number, request);
+
         let shared_len = if item.mergeable_as.take().is_some() { request.len() } else { 0 };
         link.leaders.record_latest_request(
             item.slot,
@@ -707,6 +718,7 @@ impl Links {
         let next = self.reserve_write_numbers(key, remote.items.len());
         let number = remote.schedule.take_frame_number();
         let id = key.frame_id(number);
+
         let link = self.link(peer);
         if let Some(preface) = remote.preface(Target::Node(peer)) {
             let begun = frame::begin(&mut link.out, kind::PREFACE, 0);
@@ -714,6 +726,7 @@ impl Links {
             // Cannot fail: a preface is smaller than 3 KB.
             let _ = frame::finish(&mut link.out, begun, FRAME_LEN_MAX);
         }
+
         let begun = frame::begin(&mut link.out, kind::FORWARD, 0);
         let encoder = ForwardEncoder::begin(&mut link.out, id, origin);
         OpenFrame { peer, number, begun, encoder, next, id, len: 0 }
@@ -731,6 +744,7 @@ impl Links {
                 remote.fail_frame(number, ForwardFailure::TooLong);
                 continue;
             }
+
             link.update_total_queued_bytes();
             let end = link.queued;
             link.in_flight.insert(id, end);
@@ -772,6 +786,7 @@ fn assign_replies(
 ) -> Result<Option<ReplySummary>, BadReply> {
     let mut from = remote.replies.len();
     remote.replies.extend_from_slice(reply.bytes());
+
     let mut items = reply.statuses_and_lens();
     let mut has_any = false;
     let mut answered = ReplySummary::default();
@@ -781,6 +796,7 @@ fn assign_replies(
         if !matches!(item.state, State::Sent { frame: of, peer: to } if of == frame && to == peer) {
             continue;
         }
+
         let (status, len) = items.next().ok_or(BadReply::WrongCount)?;
         has_any = true;
         match status {
@@ -817,6 +833,7 @@ fn assign_replies(
         }
         from += len;
     }
+
     match items.next() {
         None => Ok(Some(answered)),
         Some(_) if has_any => Err(BadReply::WrongCount),
@@ -836,14 +853,17 @@ impl Links {
         if link.in_flight.remove(&reply.id).is_none() {
             return Err(BadReply::Unasked);
         }
+
         link.silent_since = None;
         if !link.merged_reads.is_empty() {
             self.reply_to_merged_reads(peer, reply.id, Some(&reply));
         }
+
         let (key, frame) = RemoteBatchKey::from_frame_id(reply.id);
         // Ignore the reply if its batch has ended, because the client has left or the deadline has passed.
         let Some(remote) = self.batch_mut(key) else { return Ok(()) };
         let Some(answered) = assign_replies(remote, &reply, peer, frame, now)? else { return Ok(()) };
+
         let ReplySummary { has_progress, is_refused, lacks_replicas } = answered;
         if lacks_replicas {
             // The slot has too few replicas. Creating one may take a full copy of the slot, so waiting requests could
@@ -915,10 +935,12 @@ impl Links {
         link.out.clear();
         link.leaders.clear();
         (link.waker, link.silent_since) = (None, None);
+
         let written = link.written;
         let lost: Vec<_> = link.in_flight.drain().collect();
         let wants_room = std::mem::take(&mut link.wants_room);
         link.queued = written;
+
         for (id, end) in lost {
             self.reply_to_merged_reads(peer, id, None);
             let (key, frame) = RemoteBatchKey::from_frame_id(id);
@@ -928,6 +950,7 @@ impl Links {
                 remote.wake();
             }
         }
+
         for key in wants_room {
             self.batch_mut(key).into_iter().for_each(RemoteBatch::wake);
         }
@@ -1030,9 +1053,11 @@ impl Links {
         self.update_peers(routing);
         let kept_bytes = QUEUE_BYTES_KEPT / self.links.len().max(4);
         self.links.iter_mut().filter(|link| link.out.is_empty()).for_each(|link| link.out.shrink_to(kept_bytes));
+
         self.settled_write_number =
             self.batch_cells.iter().filter_map(|place| place.write_number_min).min().unwrap_or(self.next_write_number);
         self.next_tick = now + if self.waiting_batch_count() > 0 { TICK_WITH_WAITING_REQUESTS } else { TICK_IDLE };
+
         for remote in self.batch_cells.iter_mut().filter_map(|place| place.remote.as_deref_mut()) {
             let is_late = routing.should_stop_waiting(remote.schedule.deadline, now);
             match remote.schedule.retry_at {
@@ -1052,6 +1077,7 @@ impl Links {
         if version == std::mem::replace(&mut self.peers_version, version) {
             return;
         }
+
         for (index, peer) in (0..).map(PeerIndex).zip(routing.peers().iter()) {
             let is_new = usize::from(index.0) >= self.links.len();
             let link = self.link(index);

@@ -40,6 +40,7 @@ fn take_frame(links: &mut Links) -> (u64, Vec<(u64, bool, String)>) {
     let queued = links.queued(PEER).to_vec();
     let (frame, len) = frame::decode(&queued, FRAME_LEN_MAX).unwrap().unwrap();
     assert_eq!(len, queued.len(), "one frame");
+
     let forward = ForwardFrame::decode(frame.payload).unwrap();
     let groups = forward.groups().map(Result::unwrap);
     let groups = groups
@@ -51,6 +52,7 @@ fn take_frame(links: &mut Links) -> (u64, Vec<(u64, bool, String)>) {
             )
         })
         .collect();
+
     links.consume_sent_bytes(PEER, len);
     (forward.id, groups)
 }
@@ -117,11 +119,13 @@ fn write_is_marked_as_a_retry_only_if_it_was_sent_before_the_link_broke() {
     let mut links = Links::new(1);
     let routing = routing();
     let now = Instant::now();
+
     let first = insert_write_batch(&mut links, &[1]);
     links.dispatch(first, &routing, now, &mut Vec::new());
     let (_, groups) = take_frame(&mut links);
     let second = insert_write_batch(&mut links, &[2]);
     links.dispatch(second, &routing, now, &mut Vec::new());
+
     links.on_link_lost(PEER, now);
     let later = now + RECONNECT_PAUSE;
     links.dispatch(first, &routing, later, &mut Vec::new());
@@ -151,13 +155,16 @@ fn batches_wait_while_the_queue_is_full() {
     let mut links = Links::new(1);
     let routing = routing();
     let now = Instant::now();
+
     let full = insert_write_batch(&mut links, &[1]);
     links.batch_mut(full).unwrap().requests.resize(LINK_QUEUE_BYTES_MAX, 0);
     links.batch_mut(full).unwrap().items[0].request = 0..LINK_QUEUE_BYTES_MAX;
     links.dispatch(full, &routing, now, &mut Vec::new());
+
     let key = insert_write_batch(&mut links, &[2]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     assert!(links.batch_mut(key).unwrap().has_unsent_requests());
+
     let len = links.queued(PEER).len();
     links.consume_sent_bytes(PEER, len);
     assert_eq!(links.batch_mut(key).unwrap().schedule.retry_at, None);
@@ -172,12 +179,15 @@ fn requests_fail_at_once_if_no_replica_takes_over_their_slot() {
     let now = Instant::now();
     routing.set(1, Route::Down, false);
     routing.set_refuses_writes(true);
+
     let key = insert_write_batch(&mut links, &[1, 2, 1, 100]);
     let mut local_indexes = Vec::new();
     links.dispatch(key, &routing, now, &mut local_indexes);
+
     let (id, groups) = take_frame(&mut links);
     assert_eq!(groups[0].2, "2;");
     links.on_reply_frame(PEER, &reply(id, &[Status::Done]), now).unwrap();
+
     assert_eq!(done_flags(&mut links, key), [false, true, false, false]);
     let remote = links.batch_mut(key).unwrap();
     assert_eq!((remote.reply(0), remote.reply(2)), (Err(ForwardFailure::Down), Err(ForwardFailure::Down)));
@@ -189,12 +199,15 @@ fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
     let mut links = Links::new(1);
     let routing = routing();
     let now = Instant::now();
+
     let sent = insert_write_batch(&mut links, &[1]);
     links.dispatch(sent, &routing, now, &mut Vec::new());
     take_frame(&mut links);
+
     links.on_link_lost(PEER, now);
     routing.set(1, Route::Down, false);
     routing.notify_routes_changed();
+
     let unsent = insert_write_batch(&mut links, &[1]);
     for key in [sent, unsent] {
         links.dispatch(key, &routing, now, &mut Vec::new());
@@ -203,6 +216,7 @@ fn waiting_requests_fail_as_soon_as_failover_is_impossible() {
                 && !links.batch_mut(key).unwrap().has_new_route(&routing)
         );
     }
+
     routing.set_refuses_writes(true);
     for (key, why) in [(sent, ForwardFailure::OutcomeUnknown), (unsent, ForwardFailure::Down)] {
         assert!(links.batch_mut(key).unwrap().has_new_route(&routing));
@@ -262,16 +276,20 @@ fn rejected_request_is_retried_early_only_if_its_own_route_changes() {
     let mut links = Links::new(1);
     let routing = routing();
     let now = Instant::now();
+
     let key = insert_write_batch(&mut links, &[1]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let (id, _) = take_frame(&mut links);
     links.on_reply_frame(PEER, &reply(id, &[Status::NotMine]), now).unwrap();
+
     routing.set(2, Route::Mine, false);
     routing.notify_routes_changed();
     assert!(!links.batch_mut(key).unwrap().has_new_route(&routing));
+
     routing.set(1, Route::Peer(PeerIndex(1)), false);
     routing.notify_routes_changed();
     assert!(links.batch_mut(key).unwrap().has_new_route(&routing));
+
     links.dispatch(key, &routing, now, &mut Vec::new());
     assert!(!links.batch_mut(key).unwrap().has_new_route(&routing));
     assert!(!links.queued(PeerIndex(1)).is_empty());
@@ -284,12 +302,14 @@ fn timer_task_runs_when_the_first_pause_ends() {
     let now = Instant::now();
     links.tick(&routing, now);
     let planned = links.next_tick();
+
     routing.set(1, Route::Parked, false);
     let key = insert_write_batch(&mut links, &[1]);
     links.dispatch(key, &routing, now, &mut Vec::new());
     let pause_ends = links.batch_mut(key).unwrap().schedule.retry_at.unwrap();
     assert!(pause_ends < planned);
     assert_eq!(links.next_tick(), pause_ends);
+
     links.tick(&routing, now);
     assert_eq!(links.next_tick(), pause_ends, "a look in between does not put it off");
 }
@@ -320,15 +340,18 @@ fn waiting_bytes_are_subtracted_exactly_once() {
     let routing = routing();
     let now = Instant::now();
     routing.set(1, Route::Parked, false);
+
     for _ in 0..3 {
         let key = insert_write_batch(&mut links, &[1]);
         links.dispatch(key, &routing, now, &mut Vec::new());
         assert_eq!(links.parked_bytes, "1;".len());
+
         // Grow the batch after it was parked, as the next stage of a transaction does.
         links.batch_mut(key).unwrap().requests.extend_from_slice(b"2;");
         let ended = links.remove(key).unwrap();
         links.recycle_batch(ended);
         assert_eq!(links.parked_bytes, 0);
+
         // Reuse the recycled batch for a request that is not parked. Its old bytes must not be subtracted again.
         let key = insert_write_batch(&mut links, &[2]);
         links.dispatch(key, &routing, now, &mut Vec::new());
@@ -365,12 +388,14 @@ fn later_writes_settle_a_write_only_after_its_batch_has_ended() {
         links.dispatch(key, &routing, now, &mut Vec::new());
         (key, WriteId { origin: 7, number: links.batch_mut(key).unwrap().items[0].number })
     };
+
     let (waiting, first) = send(&mut links);
     for _ in 0..100 {
         let (key, later) = send(&mut links);
         assert!(!later.rules_out_retry_of(first));
         links.remove(key);
     }
+
     links.remove(waiting);
     assert!(send(&mut links).1.rules_out_retry_of(first));
 }
@@ -393,6 +418,7 @@ fn reply_to_all_queued(links: &mut Links, status: Status, bytes: &[u8]) -> Strin
     let queued = links.queued(PEER).to_vec();
     let mut requests = String::new();
     links.consume_sent_bytes(PEER, queued.len());
+
     let each = |frame: frame::Frame<'_>| {
         let forward = ForwardFrame::decode(frame.payload).unwrap();
         let mut payload = Vec::new();
@@ -405,6 +431,7 @@ fn reply_to_all_queued(links: &mut Links, status: Status, bytes: &[u8]) -> Strin
         encoder.finish(&mut payload, Status::Later);
         links.on_reply_frame(PEER, &payload, Instant::now()).map_err(std::io::Error::other)
     };
+
     crate::remote::socket::for_each_complete_frame(&queued, each).unwrap();
     requests
 }
