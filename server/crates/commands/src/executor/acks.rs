@@ -132,7 +132,8 @@ impl Executor<'_, '_> {
     pub(super) fn hold_flush_reply_for_acks(&mut self, reply: Range<usize>, invalidates: bool) {
         let wanted = self.settings.cluster.write_acks;
         let nth = self.served.map(|served| served.nth);
-        if wanted == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica() {
+        let needs_no_acks = wanted == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica();
+        if needs_no_acks {
             return;
         }
 
@@ -176,7 +177,9 @@ impl Executor<'_, '_> {
         writes: impl IntoIterator<Item = (Database, &'static CommandSpec, &'a Args<'a>)>,
         invalidates: bool,
     ) {
-        if self.settings.cluster.write_acks == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica() {
+        let needs_no_acks =
+            self.settings.cluster.write_acks == 0 && !invalidates && !self.node.cluster.awaited.has_lagging_replica();
+        if needs_no_acks {
             return;
         }
 

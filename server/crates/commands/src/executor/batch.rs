@@ -180,10 +180,8 @@ impl Batch {
         loop {
             executor.ks.select_db(session.db);
             let stop = self.parse(executor, parser, buf, *from);
-            if executor.ks.is_shielding()
-                && !executor.conditions.caller.is_node()
-                && self.trailing_reads_offset.is_none()
-            {
+            let shields_client = executor.ks.is_shielding() && !executor.conditions.caller.is_node();
+            if shields_client && self.trailing_reads_offset.is_none() {
                 self.trailing_reads_offset = if session.modes.seems_multiplexed {
                     self.find_start_of_final_read(buf, *from)
                 } else {
@@ -197,10 +195,7 @@ impl Batch {
             }
 
             match stop {
-                None if *from < buf.len()
-                    && !executor.conditions.caller.is_node()
-                    && clock::unix_ms() > executor.ks.now_ms() + YIELD_AFTER_MS =>
-                {
+                None if *from < buf.len() && is_client_turn_over(executor) => {
                     return BatchEnd::Before(DelayReason::Turn);
                 }
                 None | Some(Ok(ParseStep::Request { .. })) => {}
@@ -449,7 +444,8 @@ fn run_or_forward_request(
 
     let mut command_context = executor.keyspace_context_for(session);
     if let BatchMode::Serve(served) = mode {
-        (command_context.write_id, command_context.reader) = (Some(served.write_id()), served.reader);
+        command_context.write_id = Some(served.write_id());
+        command_context.reader = served.reader;
         executor.served =
             Some(ForwardedRequestInfo { nth: served.ends.len(), retry: served.is_retry.then_some(served.age_ms) });
     } else if executor.ks.is_shielding() {
@@ -563,7 +559,9 @@ fn resolve_and_prefetch(
     let key_index = command.spec.first_key;
     if key_index > 0 && args.len() > key_index as usize {
         let key = executor.ks.key(args.get(key_index as usize));
-        (parsed.key_index, parsed.hash, parsed.slot) = (key_index as u16, key.hash, key.slot);
+        parsed.key_index = key_index as u16;
+        parsed.hash = key.hash;
+        parsed.slot = key.slot;
         if is_worth_prefetching(executor, key.slot) {
             executor.node.store.prefetch_bucket(&key);
             if command.spec.flags.contains(Flags::WRITE) {
@@ -571,7 +569,9 @@ fn resolve_and_prefetch(
             }
         }
 
-        if !command.spec.single_key && command.spec.has_fixed_key_positions() && args.len() <= PREFETCH_ARGS_MAX {
+        let has_more_keys_to_hash =
+            !command.spec.single_key && command.spec.has_fixed_key_positions() && args.len() <= PREFETCH_ARGS_MAX;
+        if has_more_keys_to_hash {
             parsed.keys_from = keys.len() as u32;
             let first = HashedKey { index: key_index as usize, hash: key.hash, slot: key.slot };
             hash_and_prefetch_keys(executor, command.spec, args, first, keys);
@@ -611,6 +611,12 @@ fn hash_and_prefetch_keys(
         }
         keys.push(HashedKey { index, hash: key.hash, slot: key.slot });
     }
+}
+
+/// Whether a client's batch has run so long that it must yield to other connections. Another node's batch never does.
+#[inline]
+fn is_client_turn_over(executor: &Executor<'_, '_>) -> bool {
+    !executor.conditions.caller.is_node() && clock::unix_ms() > executor.ks.now_ms() + YIELD_AFTER_MS
 }
 
 fn run_inline_request(
@@ -697,12 +703,14 @@ impl Runner {
 
         let mut executor = Executor::new(node, settings, &mut ks, &mut self.tools);
         let conditions = &mut executor.conditions;
-        (conditions.caller, conditions.is_clustered) = (caller, mode.is_clustered());
+        conditions.caller = caller;
+        conditions.is_clustered = mode.is_clustered();
         conditions.guards_writes = super::acks::writes_need_replication_checks(node, settings);
         conditions.reads_replicas = mode.reads_replicas(settings.cluster.read_from);
         if node.pause.delays_writes(now_ms) {
             // Nothing may change during CLIENT PAUSE, so expired keys are only hidden.
-            (conditions.role, conditions.began_paused) = (ExpiryRole::Replica, true);
+            conditions.role = ExpiryRole::Replica;
+            conditions.began_paused = true;
         }
         executor.long = self.long.as_mut().filter(|_| !caller.is_node() && !conditions.guards_writes);
 

@@ -142,7 +142,8 @@ impl Executor<'_, '_> {
             debug::check_allowed(self.settings, &session.client)?;
         }
 
-        if spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited() && !self.make_room() {
+        let needs_room = spec.flags.contains(Flags::DENYOOM) && self.node.memory.is_limited();
+        if needs_room && !self.make_room() {
             return Err(CommandError::OutOfMemory);
         }
 
@@ -172,7 +173,8 @@ impl Executor<'_, '_> {
         Transaction::queue(transaction, index, args, self.settings.query_buffer_len_max)?;
         {
             let mut facts = session.client.facts();
-            (facts.queued, facts.queued_bytes) = (Some(transaction.len()), transaction.bytes());
+            facts.queued = Some(transaction.len());
+            facts.queued_bytes = transaction.bytes();
         }
 
         let reply_from = out.len();

@@ -282,16 +282,18 @@ impl<'e, 's> Executor<'e, 's> {
             return self.reject_before_handler(session, Some(index), CommandError::Arity(spec.name.into()), out);
         }
 
-        if session.login.is_restricted && !checks::is_allowed_by_acl_fast_path(session, command, args)
-            || spec.flags.contains(Flags::AUDITED)
-        {
+        let needs_access_check = session.login.is_restricted
+            && !checks::is_allowed_by_acl_fast_path(session, command, args)
+            || spec.flags.contains(Flags::AUDITED);
+        if needs_access_check {
             match self.check_access(session, command, args) {
                 Ok(needs_audit_line) => session.login.needs_audit_line = needs_audit_line,
                 Err(error) => return self.reject_before_handler(session, Some(index), error, out),
             }
         }
 
-        if !session.is_plain || self.conditions.began_paused || self.node.needs_command_checks() {
+        let may_be_intercepted = !session.is_plain || self.conditions.began_paused || self.node.needs_command_checks();
+        if may_be_intercepted {
             match self.intercept_by_session_state(session, command, index, args, out) {
                 Ok(None) => {}
                 Ok(Some(outcome)) => return outcome,
@@ -405,10 +407,10 @@ impl<'e, 's> Executor<'e, 's> {
         // one) and all hash writes, which may decompress the hash.
         let may_grow =
             || spec.flags.intersects(Flags::DENYOOM | Flags::RUNS_COMMANDS) || spec.group == command::Group::Hash;
-        if spec.flags.intersects(Flags::WRITE | Flags::DENYOOM | Flags::RUNS_COMMANDS)
+        let needs_room = spec.flags.intersects(Flags::WRITE | Flags::DENYOOM | Flags::RUNS_COMMANDS)
             && self.node.memory.is_limited()
-            && may_grow()
-        {
+            && may_grow();
+        if needs_room {
             if self.node.memory.slows_writes() && self.waits_for_defragmentation([(spec, &planned.args)]) {
                 return Ok(Some(self.defer_command(spec, planned, out.len(), out)));
             }
@@ -421,7 +423,8 @@ impl<'e, 's> Executor<'e, 's> {
             }
         }
 
-        if !session.is_plain && !session.caller.is_node() && session.client.mailbox.has_pending() {
+        let has_pending_pushes = !session.is_plain && !session.caller.is_node() && session.client.mailbox.has_pending();
+        if has_pending_pushes {
             write_pending_pushes(session, out);
         }
 
@@ -611,10 +614,8 @@ impl<'e, 's> Executor<'e, 's> {
             && !(waiting == BlockingContext::Never && self.node.memory.is_reply_full(out.len()));
 
         // Fail an unblocked read if replies already use too much memory: one write can unblock thousands of readers.
-        if waiting == BlockingContext::Served
-            && command.spec.flags.contains(Flags::READONLY)
-            && self.node.memory.is_batch_too_large()
-        {
+        let is_unblocked_read = waiting == BlockingContext::Served && command.spec.flags.contains(Flags::READONLY);
+        if is_unblocked_read && self.node.memory.is_batch_too_large() {
             return (Err(CommandError::ReplyTooLarge), None);
         }
 
@@ -653,7 +654,8 @@ impl<'e, 's> Executor<'e, 's> {
         let blocked = ctx.blocked;
 
         let reply_len = self.reply_bytes(out).saturating_sub(bytes_before);
-        if reply_len.max(args.encoded_len_bound()) as u64 >= self.conditions.logged_bytes_min && blocked.is_none() {
+        let is_large = reply_len.max(args.encoded_len_bound()) as u64 >= self.conditions.logged_bytes_min;
+        if is_large && blocked.is_none() {
             self.log_large_request_or_reply(session, command.spec, args, reply_len);
         }
         (result, blocked)

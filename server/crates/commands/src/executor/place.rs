@@ -249,7 +249,9 @@ impl Executor<'_, '_> {
         spec: &'static CommandSpec,
         args: &Args<'_>,
     ) -> Result<(), CommandError> {
-        if !spec.single_key && split_of(spec, args).is_none() && slots_of(db, spec, args, |_| {}) == Slots::Many {
+        let is_cross_slot =
+            !spec.single_key && split_of(spec, args).is_none() && slots_of(db, spec, args, |_| {}) == Slots::Many;
+        if is_cross_slot {
             return Err(CROSS_SLOT);
         }
         if spec.flags.contains(Flags::WHOLE_KEYSPACE) && self.route_keyspace_command(db, spec, args)?.is_some() {

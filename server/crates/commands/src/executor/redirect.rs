@@ -52,6 +52,9 @@ pub(crate) enum RedirectDecision {
 pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot: u16) -> RedirectDecision {
     let routing = &node.cluster.routing;
     let reads = flags.contains(Flags::READONLY);
+    let replica_may_serve =
+        || routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) && session.pushes.tracking.is_none();
+
     match routing.route(slot) {
         Route::Mine if session.caller.is_on_replica_port() && !reads => {
             return RedirectDecision::Refused(moved_error_for_own_redirect_port(node, session, slot));
@@ -61,11 +64,7 @@ pub(crate) fn decide_redirect(node: &Node, session: &Session, flags: Flags, slot
         Route::Peer(_) if !session.modes.reads_replicas || !reads => {}
         // Serve the read from the local replica, unless it can block: only the owner wakes blocked clients. A client
         // with tracking needs the owner, too: it can get an invalidation before the replica has the new value.
-        Route::Peer(_)
-            if routing.is_replica(slot) && !flags.contains(Flags::BLOCKING) && session.pushes.tracking.is_none() =>
-        {
-            return RedirectDecision::OnReplica;
-        }
+        Route::Peer(_) if replica_may_serve() => return RedirectDecision::OnReplica,
         Route::Peer(_) if session.caller.is_on_replica_port() => return RedirectDecision::Proxied(slot),
         Route::Peer(_) => {}
     }

@@ -18,10 +18,10 @@ const EVICTION_STEP_BYTES: usize = 128 * 1024;
 /// in full, and the next write of any client would have to evict `bytes` at once. So this function keeps counting
 /// `bytes` as in-flight memory. A task lowers that amount in steps, and evicts after each step.
 pub fn evict_in_steps(node: &Arc<Node>, bytes: usize) {
-    if bytes <= SMALL_BUFFER_BYTES_MAX
+    let needs_no_eviction = bytes <= SMALL_BUFFER_BYTES_MAX
         || !node.memory.is_limited()
-        || node.settings.load().maxmemory_policy == EvictionPolicy::NoEviction
-    {
+        || node.settings.load().maxmemory_policy == EvictionPolicy::NoEviction;
+    if needs_no_eviction {
         return;
     }
 

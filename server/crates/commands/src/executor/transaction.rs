@@ -134,7 +134,8 @@ impl Executor<'_, '_> {
         let has = |flag| commands.iter().any(|queued| queued.has_flags(flag));
         // Evict now for scripts, too: a script cannot evict while it holds shards. Only `DENYOOM` commands fail here if
         // there is no room.
-        if (has(Flags::DENYOOM) || has(Flags::RUNS_COMMANDS)) && !self.make_room() && has(Flags::DENYOOM) {
+        let may_grow = has(Flags::DENYOOM) || has(Flags::RUNS_COMMANDS);
+        if may_grow && !self.make_room() && has(Flags::DENYOOM) {
             return Err(CommandError::coded(
                 "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
             ));
@@ -185,9 +186,9 @@ impl Executor<'_, '_> {
 
         let is_slowed = self.node.memory.slows_writes()
             && self.waits_for_defragmentation(commands.iter().map(|queued| (queued.command.spec, &queued.args)));
-        if is_slowed
-            || !self.settings.keep.is_empty() && self.transaction_waits_for_kept_share(session.db, &commands)?
-        {
+        let must_wait = is_slowed
+            || !self.settings.keep.is_empty() && self.transaction_waits_for_kept_share(session.db, &commands)?;
+        if must_wait {
             if let Some(slot) = slot_of_first_single_slot_command(&commands).filter(|_| session.caller.is_node()) {
                 self.defer_later_requests_for_slot(ExecutionTarget::Unit(slot));
             }
@@ -313,11 +314,10 @@ impl Executor<'_, '_> {
         }
 
         self.ks.end_transaction(out.get(reply_from..).unwrap_or_default());
-        if self.conditions.caller.is_node()
+        let is_forwarded_noop_write = self.conditions.caller.is_node()
             && self.ks.written_slots().is_empty()
-            && commands.iter().any(|queued| queued.has_flags(Flags::WRITE))
-            && let Some(slot) = slot_of_first_single_slot_command(commands)
-        {
+            && commands.iter().any(|queued| queued.has_flags(Flags::WRITE));
+        if is_forwarded_noop_write && let Some(slot) = slot_of_first_single_slot_command(commands) {
             self.ks.remember_noop_write_reply(slot, &out[reply_from..]);
         }
 
@@ -354,9 +354,9 @@ impl Executor<'_, '_> {
     fn lock_transaction_shards(&mut self, session: &mut Session, commands: &[QueuedCommand<'_>]) -> Result<(), Busy> {
         let mut shards = Vec::new();
         for queued in commands {
-            if uses_all_slots(queued.db, queued.command.spec, &queued.args)
-                || queued.has_flags(Flags::RUNS_COMMANDS) && self.is_alone()
-            {
+            let needs_all_shards = uses_all_slots(queued.db, queued.command.spec, &queued.args)
+                || queued.has_flags(Flags::RUNS_COMMANDS) && self.is_alone();
+            if needs_all_shards {
                 return self.ks.lock(ShardsToLock::All);
             }
             append_shards_of_keys(queued.db, queued.command.spec, &queued.args, &mut shards);

@@ -163,19 +163,9 @@ impl<'e> EntryNode<'e> {
                 continue;
             }
 
-            if let Some(reads) = remote.waiting_reads() {
-                let wait = &mut self.session.read_wait;
-                wait.is_over |= reads.is_over;
-                wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
-            }
-
-            // Give up the parts of a split command that are addressed to dead nodes. Do that only after the backoff,
-            // and only until the deadline. Otherwise this loop could spin: the next round of a command on all keys may
-            // address the same dead node again.
+            note_load_wait(self.session, remote);
             let is_due = remote.schedule.retry_at.is_none_or(|at| at <= now);
-            if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
-                remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
-            }
+            drop_parts_for_dead_nodes(routing, remote, is_due, now);
 
             if remote.has_ready_message() {
                 take_published_bytes();
@@ -202,13 +192,7 @@ impl<'e> EntryNode<'e> {
                 if remote.ready_prefix_len() > 0 {
                     return Progress::Partial;
                 }
-                // Allow twice the local reply limit, because other nodes may hold more data than this one.
-                let len_max = || 2 * node.memory.len_max().min(node.memory.forwarded_len_max());
-                if remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max)
-                    || !node.memory.has_memory_for(remote.replies.len())
-                {
-                    remote.fail_all_unsent(ForwardFailure::ReplyTooLarge);
-                }
+                fail_unsent_if_replies_too_large(node, remote);
                 if remote.unresolved == 0 {
                     continue;
                 }
@@ -218,41 +202,36 @@ impl<'e> EntryNode<'e> {
                 remote.update_blocking_deadline(now, patience);
             }
             if routing.should_stop_waiting(remote.schedule.deadline, now) {
-                if remote.end_wait_if_timed_out(now) {
-                    continue;
-                }
-                if remote.fail_writes_lacking_replicas() && !std::mem::replace(&mut remote.schedule.is_extended, true) {
-                    (remote.schedule.deadline, remote.schedule.retry_at) = (Some(now + patience / 5), None);
-                    continue;
-                }
-                remote.fail_reads_at_busy_peers(routing);
-                if remote.has_requests_in_flight() {
-                    node.cluster.problems.raise(
-                        problems::ONE_TIME_PROBLEM_TTL,
-                        "requests have failed because another node did not reply within request-deadline".to_owned(),
-                        "look for slow commands (SLOWLOG) there, and for large values on a slow link",
-                    );
-                }
-                remote.fail_all_unresolved(|item| timeout_failure(&node.cluster, item));
+                handle_deadline(&node.cluster, remote, now, patience);
                 continue;
             }
 
-            if !is_due && !remote.has_new_route(routing) || !remote.has_unsent_requests() {
+            let is_backing_off = !is_due && !remote.has_new_route(routing);
+            if is_backing_off || !remote.has_unsent_requests() {
                 return Progress::Waiting;
             }
 
             if node.cluster.guard.was_away_since(self.session.input_since_ms, clock::boot_ms()) {
                 remote.fail_late_writes();
             }
-            let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
-            self.worker.links.dispatch(key, routing, now, &mut local_indexes);
-            let must_yield = !local_indexes.is_empty() && self.run_requests_locally(key, &local_indexes, now);
-            local_indexes.clear();
-            self.worker.local_indexes = local_indexes;
+            let must_yield = self.send_or_run_requests(key, routing, now);
             if must_yield {
                 return Progress::Yield;
             }
         }
+    }
+
+    /// Sends the waiting requests to their nodes, and executes this node's own. Returns whether it has stopped to let
+    /// other connections run.
+    #[inline]
+    fn send_or_run_requests(&mut self, key: RemoteBatchKey, routing: &Routing, now: Instant) -> bool {
+        let mut local_indexes = std::mem::take(&mut self.worker.local_indexes);
+        self.worker.links.dispatch(key, routing, now, &mut local_indexes);
+        let must_yield = !local_indexes.is_empty() && self.run_requests_locally(key, &local_indexes, now);
+
+        local_indexes.clear();
+        self.worker.local_indexes = local_indexes;
+        must_yield
     }
 
     /// Once all replies have arrived, adds the next requests of a command that needs several round trips, such as WAIT.
@@ -267,7 +246,8 @@ impl<'e> EntryNode<'e> {
             Kind::AllSlots(_) => {
                 let Some(has_progress) = remote.next_all_slots_round(routing) else { return false };
                 if has_progress {
-                    (remote.schedule.deadline, remote.schedule.tries) = (Some(now + patience), 0);
+                    remote.schedule.deadline = Some(now + patience);
+                    remote.schedule.tries = 0;
                 }
                 links.back_off_batch(key, now);
             }
@@ -285,7 +265,8 @@ impl<'e> EntryNode<'e> {
             Kind::FirstReady(_) => {
                 let Some(at) = remote.handle_probe_reply(now) else { return false };
                 let Some(remote) = links.schedule_next_poll(key, at) else { return false };
-                (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
+                remote.schedule.began = at;
+                remote.schedule.deadline = Some(at + patience);
                 remote.push_probe();
             }
             Kind::Rename(_) => {
@@ -293,7 +274,8 @@ impl<'e> EntryNode<'e> {
                 let Some(remote) = links.schedule_next_poll(key, at) else { return false };
 
                 // Each step has its own deadline, so that the copy can be discarded after a step has timed out.
-                (remote.schedule.began, remote.schedule.deadline) = (at, Some(at + patience));
+                remote.schedule.began = at;
+                remote.schedule.deadline = Some(at + patience);
                 remote.push_rename_step(routing);
             }
         }
@@ -416,6 +398,62 @@ impl<'e> EntryNode<'e> {
     }
 }
 
+/// Records in the session whether the batch's reads have waited for another client's load, and may still do so.
+#[inline]
+fn note_load_wait(session: &mut Session, remote: &RemoteBatch) {
+    if let Some(reads) = remote.waiting_reads() {
+        let wait = &mut session.read_wait;
+        wait.is_over |= reads.is_over;
+        wait.since_ms = wait.since_ms.or_else(|| reads.has_waited.then(clock::unix_ms));
+    }
+}
+
+/// Gives up the parts of a split command that are addressed to dead nodes.
+///
+/// Does that only after the backoff (`is_due`), and only until the deadline. Otherwise `make_progress` could spin: the
+/// next round of a command on all keys may address the same dead node again.
+#[inline]
+fn drop_parts_for_dead_nodes(routing: &Routing, remote: &mut RemoteBatch, is_due: bool, now: Instant) {
+    if !remote.gathers.is_empty() && is_due && !routing.should_stop_waiting(remote.schedule.deadline, now) {
+        remote.drop_dead_targets(|peer| routing.peer(peer).is_none_or(|peer| peer.is_dead));
+    }
+}
+
+/// Fails the unsent requests if the buffered replies exceed their limit or the available memory.
+fn fail_unsent_if_replies_too_large(node: &Node, remote: &mut RemoteBatch) {
+    // Allow twice the local reply limit, because other nodes may hold more data than this one.
+    let len_max = || 2 * node.memory.len_max().min(node.memory.forwarded_len_max());
+    let is_over_limit = remote.replies.len() > *remote.replies_len_max.get_or_insert_with(len_max);
+    if is_over_limit || !node.memory.has_memory_for(remote.replies.len()) {
+        remote.fail_all_unsent(ForwardFailure::ReplyTooLarge);
+    }
+}
+
+/// Ends a WAIT that has timed out, or fails the unresolved requests. Reads that were queued behind writes without
+/// enough replicas first get one extension of the deadline.
+fn handle_deadline(cluster: &Cluster, remote: &mut RemoteBatch, now: Instant, patience: Duration) {
+    if remote.end_wait_if_timed_out(now) {
+        return;
+    }
+
+    let has_freed_reads = remote.fail_writes_lacking_replicas();
+    if has_freed_reads && !std::mem::replace(&mut remote.schedule.is_extended, true) {
+        remote.schedule.deadline = Some(now + patience / 5);
+        remote.schedule.retry_at = None;
+        return;
+    }
+
+    remote.fail_reads_at_busy_peers(&cluster.routing);
+    if remote.has_requests_in_flight() {
+        cluster.problems.raise(
+            problems::ONE_TIME_PROBLEM_TTL,
+            "requests have failed because another node did not reply within request-deadline".to_owned(),
+            "look for slow commands (SLOWLOG) there, and for large values on a slow link",
+        );
+    }
+    remote.fail_all_unresolved(|item| timeout_failure(cluster, item));
+}
+
 /// Returns whether the batch has used up the turn that began at `began`. If so, extends its deadline by that time: the
 /// deadline limits the wait for other nodes.
 fn end_turn_if_over(remote: &mut RemoteBatch, began: Instant) -> bool {
@@ -471,120 +509,40 @@ impl RemoteRequestCollector for RemoteBatch {
         executor: &mut Executor<'_, '_>,
         session: &mut Session,
         planned: &PreparedCommand<'_>,
-        RemoteRoute { place, reads_replica, lacks_replicas }: RemoteRoute,
+        route: RemoteRoute,
         raw: Option<&[u8]>,
         at: usize,
     ) -> Option<BatchEnd> {
-        let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
-        let asks_repeatedly =
-            matches!(place, ExecutionTarget::Everywhere(Merge::Replicas) | ExecutionTarget::FirstReady);
-        let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
-        let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
-        let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
-        // A request that uses the client's watch is the last of its batch, so that no later one changes the watch.
-        let is_unit = matches!(place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
-        let is_watched = (is_watch || is_unit) && (session.watch.is_some() || session.remote.watched != Slots::None);
-        let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
+        let RemoteRoute { place, reads_replica, .. } = route;
+        let facts = RequestFacts::new(session, planned, route);
         let units = if matches!(place, ExecutionTarget::Units) { split_transaction(executor, session) } else { None };
-        let is_last = is_blocking
-            || is_watch
-            || is_watched
-            || selects.is_some()
-            || units.as_ref().is_some_and(|units| !units.can_share_batch())
-            || matches!(
-                place,
-                ExecutionTarget::Everywhere(_)
-                    | ExecutionTarget::AllSlots(_)
-                    | ExecutionTarget::FirstReady
-                    | ExecutionTarget::Rename
-            );
-
-        // Local writes are confirmed only at the end of the batch, so a message behind them would wait for the load, too.
-        let delays_messages =
-            self.has_held_messages() && spec.is_some_and(|spec| may_wait_for_load(executor, spec, planned));
-        // Finish the earlier requests first, if this one needs a batch of its own or could delay their replies by
-        // blocking.
-        if (is_last || delays_messages) && !self.is_empty() || (is_blocking || asks_repeatedly) && at > 0 {
+        let is_last = facts.needs_own_batch(units.as_ref());
+        if must_finish_earlier_requests(executor, planned, &facts, is_last, at, self) {
             return Some(BatchEnd::Before(DelayReason::Replies));
         }
 
-        // Send the user only if the owner must check ACLs itself: for the commands of scripts, the keys that SORT's
-        // patterns name, and leases. A transaction may contain the first two.
-        let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE) || is_unit;
-        let is_lease_checked = session.login.is_restricted && may_get_lease(executor.settings, session.db, planned);
-        let user = if runs_more || is_lease_checked { session.user_id() } else { 0 };
+        let new_request = prepare_request(executor, session, planned, &facts, at);
+        let new_request = with_reader(executor, session, facts.spec, planned, new_request, self);
+        self.may_enter_slow_log |=
+            facts.spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));
 
-        let carried = session.request_options();
-        let is_noloop = session.pushes.tracking.as_mut().is_some_and(|state| {
-            state.caching = false;
-            state.tracker.options.noloop
-        });
-        let is_tracked = carried.is_tracked && ask_for_read_reports(session, flags, is_blocking);
-        let names_client = is_blocking || is_watch || is_watched || is_tracked || is_noloop;
-        session.remote.is_held |= names_client;
-        let client = if names_client { session.client.id } else { 0 };
-
-        let new_request = NewRequest {
-            slot: NO_SLOT,
-            target: Target::Owner,
-            request_options: RequestOptions { user, client, is_tracked, is_watched, is_unit, ..carried },
-            is_write: flags.contains(Flags::WRITE),
-            is_blocking,
-            is_silent: take_reply_suppression(session),
-            lacks_replicas,
-            at,
-        };
-
-        let new_request = match spec {
-            Some(spec) if executor.ks.is_shielding() => {
-                with_shield_reader(executor, session, spec, planned, new_request, self)
-            }
-            // The owner must know the holder of a lease, also if this node has never given one.
-            _ if planned.index == Some(const { index_of("fetch") }) && client == 0 => {
-                let request_options = RequestOptions { reader: session.client.id, ..new_request.request_options };
-                NewRequest { request_options, ..new_request }
-            }
-            _ => new_request,
-        };
-        self.may_enter_slow_log |= spec.is_some_and(|spec| timing::is_timed_individually(executor.settings, spec));
-
-        let timeout = || spec.and_then(|spec| timeout::timeout(spec, &planned.args));
         match place {
             ExecutionTarget::Here => {}
             ExecutionTarget::Held => self.hold_message(new_request, &planned.args),
             ExecutionTarget::Owner(slot) => {
                 let new_request = NewRequest { slot, ..new_request };
-                let new_request =
-                    if reads_replica { target_replica_if_possible(executor, new_request, self) } else { new_request };
-                if is_blocking {
-                    self.kind =
-                        Kind::Blocking(Blocking::new(timeout(), session.previous_queue_position(), clock::instant()));
-                }
-                executor.scratch.refused.insert(slot);
-                if is_watch {
-                    self.kind = Kind::Watch { is_first: session.remote.watched == Slots::None };
-                    session.remote.watched.add(slot);
-                }
-                match raw {
-                    Some(raw) => self.push(new_request, None, |requests| requests.extend_from_slice(raw)),
-                    None => self.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
-                }
-                if let Some(item) = self.items.last_mut().filter(|item| item.target == Target::Owner) {
-                    let may_merge = spec
-                        .is_some_and(|spec| may_merge(executor.settings, spec, &planned.args, &item.request_options));
-                    item.mergeable_as = planned.index.filter(|_| may_merge);
-                }
+                push_single_slot_command(executor, session, planned, &facts, raw, new_request, self);
             }
             ExecutionTarget::Unit(slot) => {
                 if is_last {
-                    self.kind = Kind::Transaction(Transaction { new_request, selects });
+                    self.kind = Kind::Transaction(Transaction { new_request, selects: facts.selects });
                 }
                 push_single_slot_transaction(executor, session, NewRequest { slot, ..new_request }, self);
                 discard_queue(session);
             }
             ExecutionTarget::Units => {
                 if is_last {
-                    self.kind = Kind::Transaction(Transaction { new_request, selects });
+                    self.kind = Kind::Transaction(Transaction { new_request, selects: facts.selects });
                 }
                 if let Some(units) = units {
                     units.slots().for_each(|slot| executor.scratch.refused.insert(slot));
@@ -593,7 +551,8 @@ impl RemoteRequestCollector for RemoteBatch {
                 discard_queue(session);
             }
             ExecutionTarget::FirstReady => {
-                let waiting = CrossSlotBlockingPop::new(executor.ks.database(), &planned.args, timeout(), new_request);
+                let timeout = facts.timeout(planned);
+                let waiting = CrossSlotBlockingPop::new(executor.ks.database(), &planned.args, timeout, new_request);
                 self.kind = Kind::FirstReady(Box::new(waiting));
                 self.push_probe();
             }
@@ -611,27 +570,158 @@ impl RemoteRequestCollector for RemoteBatch {
                 push_wait_poll(&executor.node.cluster.routing, session, new_request, self);
             }
             ExecutionTarget::AllSlots(merge) => {
-                if merge == Merge::Flushed {
-                    session.remote.written.get_or_insert_default().record_write_to_all_slots();
-                }
-                self.push(new_request, Some(0), |requests| write_request(planned.args.from(0), requests));
-                self.gathers.push(SplitCommand {
-                    merge,
-                    parts: 1,
-                    places: Vec::new(),
-                    is_resp3: new_request.request_options.is_resp3,
-                });
-                let flush = (merge == Merge::Flushed).then(|| begin_flush(executor, session.db, planned));
-                self.start_all_slots_fanout(&executor.node.cluster.routing, flush);
+                push_for_all_slots(executor, session, planned, merge, new_request, self);
             }
             ExecutionTarget::Everywhere(merge) => {
                 self.kind = Kind::Everywhere;
-                let group = spec.map_or(Group::Server, |spec| spec.group);
+                let group = facts.spec.map_or(Group::Server, |spec| spec.group);
                 push_for_all_nodes(&executor.node.cluster.routing, &planned.args, (group, merge), new_request, self);
             }
         }
 
         is_last.then_some(BatchEnd::Flush)
+    }
+}
+
+/// The properties of a request that decide how it joins a batch.
+struct RequestFacts {
+    route: RemoteRoute,
+    spec: Option<&'static CommandSpec>,
+    flags: Flags,
+    /// Whether this node polls the owners, as for WAIT.
+    asks_repeatedly: bool,
+    /// Whether the request may block at its owner.
+    is_blocking: bool,
+    /// Whether the command is WATCH.
+    is_watch: bool,
+    /// Whether the request is a transaction.
+    is_unit: bool,
+    /// Whether the request uses a watch that the client already has.
+    is_watched: bool,
+    /// The database that the open transaction switches to.
+    selects: Option<usize>,
+}
+
+impl RequestFacts {
+    #[inline]
+    fn new(session: &Session, planned: &PreparedCommand<'_>, route: RemoteRoute) -> Self {
+        let flags = planned.index.and_then(registry::by_index).map_or(Flags::empty(), |command| command.spec.flags);
+        let asks_repeatedly =
+            matches!(route.place, ExecutionTarget::Everywhere(Merge::Replicas) | ExecutionTarget::FirstReady);
+        let spec = planned.index.and_then(registry::by_index).map(|command| command.spec);
+        let is_blocking = !asks_repeatedly && spec.is_some_and(|spec| timeout::may_block(spec, &planned.args));
+        let is_watch = spec.is_some_and(|spec| spec.connection == ConnectionEffect::Watches);
+
+        let is_unit = matches!(route.place, ExecutionTarget::Unit(_) | ExecutionTarget::Units);
+        let is_watched = (is_watch || is_unit) && (session.watch.is_some() || session.remote.watched != Slots::None);
+        let selects = session.transaction.as_ref().and_then(|transaction| transaction.selected_db());
+
+        Self { route, spec, flags, asks_repeatedly, is_blocking, is_watch, is_unit, is_watched, selects }
+    }
+
+    /// Whether the request must be the only remote one of its batch. `units`: its parts, if it is a split transaction.
+    #[inline]
+    fn needs_own_batch(&self, units: Option<&CrossSlotTransaction>) -> bool {
+        // A request that uses the client's watch is the last of its batch, so that no later one changes the watch.
+        self.is_blocking
+            || self.is_watch
+            || self.is_watched
+            || self.selects.is_some()
+            || units.is_some_and(|units| !units.can_share_batch())
+            || matches!(
+                self.route.place,
+                ExecutionTarget::Everywhere(_)
+                    | ExecutionTarget::AllSlots(_)
+                    | ExecutionTarget::FirstReady
+                    | ExecutionTarget::Rename
+            )
+    }
+
+    #[inline]
+    fn timeout(&self, planned: &PreparedCommand<'_>) -> Option<Duration> {
+        self.spec.and_then(|spec| timeout::timeout(spec, &planned.args))
+    }
+}
+
+/// Whether the earlier requests must finish first, because this one needs a batch of its own or could delay their
+/// replies by blocking. `at`: the length of the local replies so far.
+#[inline]
+fn must_finish_earlier_requests(
+    executor: &Executor<'_, '_>,
+    planned: &PreparedCommand<'_>,
+    facts: &RequestFacts,
+    needs_own_batch: bool,
+    at: usize,
+    remote: &RemoteBatch,
+) -> bool {
+    // Local writes are confirmed only at the end of the batch, so a message behind them would wait for the load, too.
+    let delays_messages =
+        remote.has_held_messages() && facts.spec.is_some_and(|spec| may_wait_for_load(executor, spec, planned));
+    let delays_local_replies = || (facts.is_blocking || facts.asks_repeatedly) && at > 0;
+
+    (needs_own_batch || delays_messages) && !remote.is_empty() || delays_local_replies()
+}
+
+/// Gives a request the connection's state that its owner needs. Uses up CLIENT CACHING and CLIENT REPLY SKIP, so the
+/// request must join the batch afterwards.
+#[inline]
+fn prepare_request(
+    executor: &Executor<'_, '_>,
+    session: &mut Session,
+    planned: &PreparedCommand<'_>,
+    facts: &RequestFacts,
+    at: usize,
+) -> NewRequest {
+    let RequestFacts { route, flags, is_blocking, is_watch, is_unit, is_watched, .. } = *facts;
+
+    // Send the user only if the owner must check ACLs itself: for the commands of scripts, the keys that SORT's
+    // patterns name, and leases. A transaction may contain the first two.
+    let runs_more = flags.intersects(Flags::RUNS_COMMANDS | Flags::WHOLE_KEYSPACE) || is_unit;
+    let is_lease_checked = session.login.is_restricted && may_get_lease(executor.settings, session.db, planned);
+    let user = if runs_more || is_lease_checked { session.user_id() } else { 0 };
+
+    let carried = session.request_options();
+    let is_noloop = session.pushes.tracking.as_mut().is_some_and(|state| {
+        state.caching = false;
+        state.tracker.options.noloop
+    });
+    let is_tracked = carried.is_tracked && ask_for_read_reports(session, flags, is_blocking);
+    let names_client = is_blocking || is_watch || is_watched || is_tracked || is_noloop;
+    session.remote.is_held |= names_client;
+    let client = if names_client { session.client.id } else { 0 };
+
+    NewRequest {
+        slot: NO_SLOT,
+        target: Target::Owner,
+        request_options: RequestOptions { user, client, is_tracked, is_watched, is_unit, ..carried },
+        is_write: flags.contains(Flags::WRITE),
+        is_blocking,
+        is_silent: take_reply_suppression(session),
+        lacks_replicas: route.lacks_replicas,
+        at,
+    }
+}
+
+/// Names the client as the request's reader, if the owner needs that for leases.
+#[inline]
+fn with_reader(
+    executor: &Executor<'_, '_>,
+    session: &Session,
+    spec: Option<&CommandSpec>,
+    planned: &PreparedCommand<'_>,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) -> NewRequest {
+    match spec {
+        Some(spec) if executor.ks.is_shielding() => {
+            with_shield_reader(executor, session, spec, planned, new_request, remote)
+        }
+        // The owner must know the holder of a lease, also if this node has never given one.
+        _ if planned.index == Some(const { index_of("fetch") }) && new_request.request_options.client == 0 => {
+            let request_options = RequestOptions { reader: session.client.id, ..new_request.request_options };
+            NewRequest { request_options, ..new_request }
+        }
+        _ => new_request,
     }
 }
 
@@ -744,6 +834,43 @@ fn target_replica_if_possible(
     }
 }
 
+/// Adds a command whose keys are in one slot. `raw`: the request as the client sent it, if it can be copied.
+#[inline]
+fn push_single_slot_command(
+    executor: &mut Executor<'_, '_>,
+    session: &mut Session,
+    planned: &PreparedCommand<'_>,
+    facts: &RequestFacts,
+    raw: Option<&[u8]>,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    let slot = new_request.slot;
+    let new_request =
+        if facts.route.reads_replica { target_replica_if_possible(executor, new_request, remote) } else { new_request };
+
+    if facts.is_blocking {
+        remote.kind =
+            Kind::Blocking(Blocking::new(facts.timeout(planned), session.previous_queue_position(), clock::instant()));
+    }
+    executor.scratch.refused.insert(slot);
+    if facts.is_watch {
+        remote.kind = Kind::Watch { is_first: session.remote.watched == Slots::None };
+        session.remote.watched.add(slot);
+    }
+
+    match raw {
+        Some(raw) => remote.push(new_request, None, |requests| requests.extend_from_slice(raw)),
+        None => remote.push(new_request, None, |requests| write_request(planned.args.from(0), requests)),
+    }
+
+    if let Some(item) = remote.items.last_mut().filter(|item| item.target == Target::Owner) {
+        let may_merge =
+            facts.spec.is_some_and(|spec| may_merge(executor.settings, spec, &planned.args, &item.request_options));
+        item.mergeable_as = planned.index.filter(|_| may_merge);
+    }
+}
+
 /// Adds the open transaction as one request.
 fn push_single_slot_transaction(
     executor: &mut Executor<'_, '_>,
@@ -816,6 +943,31 @@ fn push_split_command(
         places,
         is_resp3: new_request.request_options.is_resp3,
     });
+}
+
+/// Adds a command on all keys, such as KEYS or FLUSHALL.
+fn push_for_all_slots(
+    executor: &Executor<'_, '_>,
+    session: &mut Session,
+    planned: &PreparedCommand<'_>,
+    merge: Merge,
+    new_request: NewRequest,
+    remote: &mut RemoteBatch,
+) {
+    if merge == Merge::Flushed {
+        session.remote.written.get_or_insert_default().record_write_to_all_slots();
+    }
+
+    remote.push(new_request, Some(0), |requests| write_request(planned.args.from(0), requests));
+    remote.gathers.push(SplitCommand {
+        merge,
+        parts: 1,
+        places: Vec::new(),
+        is_resp3: new_request.request_options.is_resp3,
+    });
+
+    let flush = (merge == Merge::Flushed).then(|| begin_flush(executor, session.db, planned));
+    remote.start_all_slots_fanout(&executor.node.cluster.routing, flush);
 }
 
 /// Adds a copy of the request for this node, and for each peer that owns slots. Commands on channels, scripts and

@@ -47,6 +47,7 @@ impl SplitCommand {
         }
 
         let failed = replies.iter().find(|reply| !reply.is_ok_and(is_success_reply)).copied();
+        let any_may_have_run = || replies.iter().any(|reply| may_have_run(*reply));
         match failed {
             None => {
                 let replies: Vec<&[u8]> = replies.iter().copied().flatten().collect();
@@ -54,7 +55,7 @@ impl SplitCommand {
             }
             // Reply `UNKNOWN` if another part of the write may have run. The failed part's error would wrongly tell the
             // client that nothing was written.
-            Some(failed) if is_write && !may_have_run(failed) && replies.iter().any(|reply| may_have_run(*reply)) => {
+            Some(failed) if is_write && !may_have_run(failed) && any_may_have_run() => {
                 ReplyWriter::new(out, version).error(ForwardFailure::OutcomeUnknown.to_string());
             }
             Some(Ok(error)) => out.extend_from_slice(error),

@@ -155,7 +155,8 @@ impl PeerConnection {
             out = Vec::new();
             self.serving.node.memory.note_reply_buffer_size(0);
         }
-        (worker.read_buf, worker.out) = (scratch, out);
+        worker.read_buf = scratch;
+        worker.out = out;
         end
     }
 
@@ -187,11 +188,11 @@ impl PeerConnection {
                 Ok(())
             });
 
-            if serving.may_have_backlog
+            let has_drained_backlog = serving.may_have_backlog
                 && read.is_pending()
                 && self.inbox.is_empty()
-                && !has_input(self.stream.socket())
-            {
+                && !has_input(self.stream.socket());
+            if has_drained_backlog {
                 serving.note_drained();
             }
 

@@ -50,7 +50,8 @@ impl Connection {
     pub(super) async fn wait_for_read_budget(&mut self) -> bool {
         let (received, missing) = self.received_and_missing_bytes();
         let memory = &self.node.memory;
-        if received + missing <= SMALL_BUFFER_BYTES_MAX || self.has_more || self.refusal.is_some() {
+        let needs_no_budget = received + missing <= SMALL_BUFFER_BYTES_MAX || self.has_more || self.refusal.is_some();
+        if needs_no_budget {
             return true;
         }
 
@@ -58,7 +59,9 @@ impl Connection {
         if let Some(len_max) = self.incoming.is_none().then(|| memory.request_len_max())
             && received + missing > len_max
         {
-            (self.refusal, self.long_arg, self.over_budget_read) = (Some(CommandError::NoRoom(len_max)), None, None);
+            self.refusal = Some(CommandError::NoRoom(len_max));
+            self.long_arg = None;
+            self.over_budget_read = None;
             return true;
         }
 

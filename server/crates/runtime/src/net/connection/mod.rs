@@ -185,10 +185,10 @@ impl Connection {
             }
 
             let received = self.session.client.received_bytes() - received_before;
-            if received >= YIELD_AFTER_READ_BYTES
+            let is_heavy = received >= YIELD_AFTER_READ_BYTES
                 || self.published_bytes >= PUBLISH_THROTTLE_BYTES
-                || !self.read_ahead.is_empty()
-            {
+                || !self.read_ahead.is_empty();
+            if is_heavy {
                 Box::pin(self.throttle_heavy_client()).await;
             }
         }
@@ -237,7 +237,8 @@ impl Connection {
         }
         self.update_buffer_stats();
         self.node.memory.note_reply_buffer_size(out.capacity());
-        (worker.out, worker.read_buf) = (out, read_buf);
+        worker.out = out;
+        worker.read_buf = read_buf;
         turn
     }
 
@@ -271,7 +272,9 @@ impl Connection {
             return Poll::Ready(self.begin_close(worker, reason, out));
         }
 
-        if !out.is_empty() && (self.close_if_over_output_limit(worker, out.len()) || !self.send(worker, out)) {
+        let must_close =
+            !out.is_empty() && (self.close_if_over_output_limit(worker, out.len()) || !self.send(worker, out));
+        if must_close {
             self.unsent.clear();
             worker.runner.long.iter_mut().for_each(|long| long.truncate(0));
             _ = turn.map(|end| self.abandon_if_blocked(&end));
@@ -424,15 +427,15 @@ impl Connection {
             worker.runner.run(&self.node, &mut self.session, input, out, BatchMode::Alone)
         } else if self.node.cluster.guard.may_run_requests(clock::boot_ms()) {
             self.check_for_hang_up_if_late();
-            let end;
             take_published_bytes();
-            (end, self.remote) = EntryNode::new(&self.node, &mut self.session, worker).execute_and_collect_remote(
+            let (end, remote) = EntryNode::new(&self.node, &mut self.session, worker).execute_and_collect_remote(
                 &mut self.parser,
                 buf,
                 from,
                 out,
                 Instant::now,
             );
+            self.remote = remote;
             self.published_bytes += take_published_bytes();
             if self.remote.is_none() {
                 self.release_unused_remote_state(worker);
@@ -582,8 +585,12 @@ impl Drop for Connection {
     /// Removes all registrations of the connection. As a destructor it also runs after a panic, so that the connection
     /// does not count against `maxclients` for ever.
     fn drop(&mut self) {
-        (self.pending, self.read_ahead, self.incoming, self.long_arg, self.unsent, self.session.transaction) =
-            Default::default();
+        self.pending = Vec::new();
+        self.read_ahead = VecDeque::new();
+        self.incoming = None;
+        self.long_arg = None;
+        self.unsent = Unsent::default();
+        self.session.transaction = None;
         self.set_charged_buffer_bytes(0);
         self.session.client.end_remote_wait();
         self.session.client.mailbox.mark_disconnected();

@@ -230,7 +230,9 @@ impl Connection {
 
         let mut out = std::mem::take(&mut worker.out);
         out.clear();
-        if remote.may_outlast_request_deadline() && remote.items.first().is_some_and(|pop| pop.is_write) {
+        let is_blocking_pop =
+            remote.may_outlast_request_deadline() && remote.items.first().is_some_and(|pop| pop.is_write);
+        if is_blocking_pop {
             // Send all queued push messages before the reply of a blocking pop. An invalidation may safely overtake
             // that reply, because no client caches a popped element.
             self.queue_push_messages(u64::MAX);

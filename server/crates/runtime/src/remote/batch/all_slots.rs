@@ -137,7 +137,8 @@ impl RemoteBatch {
         // Shuffle the nodes, because RANDOMKEY returns the first node's key.
         fastrand::shuffle(shares);
         self.items.extend(shares.iter().map(|(target, _)| RemoteRequest { target: *target, ..walk.request.clone() }));
-        (self.unresolved, self.gathers[0].parts) = (shares.len(), self.items.len());
+        self.unresolved = shares.len();
+        self.gathers[0].parts = self.items.len();
 
         if is_down {
             self.fail_all_unsent(ForwardFailure::Down);

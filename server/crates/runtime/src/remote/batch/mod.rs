@@ -374,7 +374,8 @@ impl RemoteBatch {
         if let Some(item) = self.items.get_mut(index)
             && matches!(item.target, Target::Replica(_))
         {
-            (item.target, item.request_options.reads_replica) = (Target::Owner, false);
+            item.target = Target::Owner;
+            item.request_options.reads_replica = false;
         }
     }
 
@@ -407,8 +408,11 @@ impl RemoteBatch {
         self.unacked.clear();
         self.written.clear();
 
-        (self.may_enter_slow_log, self.client) = (false, None);
-        (self.unresolved, self.replies_len_max, self.kind) = (0, None, Kind::default());
+        self.may_enter_slow_log = false;
+        self.client = None;
+        self.unresolved = 0;
+        self.replies_len_max = None;
+        self.kind = Kind::default();
         self.schedule = RetrySchedule::new(self.schedule.began, None);
     }
 
@@ -705,7 +709,8 @@ impl RemoteBatch {
             if let State::Done { len, .. } = item.state
                 && bytes > bytes_max
             {
-                (item.state, bytes) = (State::Failed(ForwardFailure::ReplyTooLarge), bytes.saturating_sub(len));
+                item.state = State::Failed(ForwardFailure::ReplyTooLarge);
+                bytes = bytes.saturating_sub(len);
             }
         }
     }

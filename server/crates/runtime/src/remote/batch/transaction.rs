@@ -259,11 +259,10 @@ impl CrossSlotTransaction {
         let mut reply = ReplyWriter::new(out, version);
         let replies: Vec<_> = (first..first + self.started_units).map(|index| remote.reply(index)).collect();
 
+        let is_aborted = |reply: &[u8]| is_success_reply(reply) && !is_exec_success(reply);
         match replies.first() {
             // A watched key has changed.
-            Some(Ok(null))
-                if self.units[0].stage == Stage::Watched && is_success_reply(null) && !is_exec_success(null) =>
-            {
+            Some(Ok(null)) if self.units[0].stage == Stage::Watched && is_aborted(null) => {
                 return reply.null_array();
             }
             // Nothing was executed: EXEC itself returns the error.

@@ -53,7 +53,8 @@ impl RemoteBatch {
     pub(crate) fn next_wait_poll(&mut self, now: Instant, replicas: i64, is_alone: bool) -> Option<Instant> {
         let Kind::Wait(mut wait) = self.kind else { return None };
         wait.replicas_at_last_poll = replicas;
-        if wait.replicas_at_last_poll >= wait.wanted || is_alone || wait.has_timed_out(now) {
+        let is_complete = wait.replicas_at_last_poll >= wait.wanted || is_alone || wait.has_timed_out(now);
+        if is_complete {
             self.kind = Kind::Wait(wait);
             self.end_wait(false);
             return None;

@@ -94,7 +94,8 @@ impl HotKeySample {
     fn add(&mut self, other: Self) {
         self.reads += other.reads;
         if fastrand::u64(..self.reads) < other.reads {
-            (self.db, self.key) = (other.db, other.key);
+            self.db = other.db;
+            self.key = other.key;
         }
     }
 }
@@ -209,7 +210,9 @@ impl Links {
             }
             remote.replies.extend_from_slice(bytes.unwrap_or_default());
 
-            if remote.schedule.pause.is_none() && !remote.waiting_reads().is_some_and(|reads| reads.has_waited) {
+            let may_retry_at_once =
+                remote.schedule.pause.is_none() && !remote.waiting_reads().is_some_and(|reads| reads.has_waited);
+            if may_retry_at_once {
                 remote.schedule.retry_at = None;
             }
             remote.wake();

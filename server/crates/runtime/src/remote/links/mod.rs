@@ -370,7 +370,8 @@ impl Links {
     /// Takes back a [`RemoteBatch`] that is unused or has ended.
     #[inline]
     pub fn recycle_batch(&mut self, mut remote: Box<RemoteBatch>) {
-        if !remote.is_empty() || !remote.requests.is_empty() || !remote.local.is_empty() {
+        let was_used = !remote.is_empty() || !remote.requests.is_empty() || !remote.local.is_empty();
+        if was_used {
             remote.reset();
         }
         if self.spare.len() < SPARE_BATCHES_MAX {
@@ -403,7 +404,8 @@ impl Links {
             return None;
         }
         let mut remote = place.remote.take()?;
-        (place.generation, place.write_number_min) = (key.next_generation(), None);
+        place.generation = key.next_generation();
+        place.write_number_min = None;
         self.free.push(key.index);
         // Zero the batch's `parked_bytes`, so that they are not subtracted again when the batch is reused.
         self.parked_bytes -= std::mem::take(&mut remote.schedule.parked_bytes);
@@ -934,7 +936,8 @@ impl Links {
         link.state = LinkState::Down(now + RECONNECT_PAUSE);
         link.out.clear();
         link.leaders.clear();
-        (link.waker, link.silent_since) = (None, None);
+        link.waker = None;
+        link.silent_since = None;
 
         let written = link.written;
         let lost: Vec<_> = link.in_flight.drain().collect();
@@ -1007,7 +1010,8 @@ impl Links {
         remote.gathers.clear();
         remote.requests.clear();
         remote.replies.clear();
-        (remote.schedule.retry_at, remote.schedule.tries) = (Some(at), 0);
+        remote.schedule.retry_at = Some(at);
+        remote.schedule.tries = 0;
         self.check_in_batch(key, remote);
         self.batch_mut(key)
     }

@@ -406,8 +406,9 @@ fn dispatch_reads_and_writes(links: &mut Links, requests: &str, request_options:
     let remote = links.batch_mut(key).unwrap();
     for (item, kind) in remote.items.iter_mut().zip(requests.bytes()) {
         remote.requests[item.request.start] = kind;
-        (item.is_write, item.mergeable_as, item.request_options) =
-            (kind == b'w', (kind == b'r').then_some(0), request_options);
+        item.is_write = kind == b'w';
+        item.mergeable_as = (kind == b'r').then_some(0);
+        item.request_options = request_options;
     }
     links.dispatch(key, &routing(), Instant::now(), &mut Vec::new());
     key
