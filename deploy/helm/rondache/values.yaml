@@ -11,10 +11,10 @@ nodes:
 
 # The memory of each node, such as 512Mi or 1.5Gi. About three quarters of it hold keys and replicas.
 memory: 1Gi
-# The processors that each node requests. It runs one thread for each, rounded up.
+# The CPUs that each node requests. It runs one thread for each, rounded up.
 cpu: 500m
 # The container's `requests` and `limits`. They outrank the two values above. A memory that you give in only one of
-# them applies to both. A limit of processors below `cpu` lowers the request, too.
+# them applies to both. A CPU limit below `cpu` lowers the request, too.
 resources: {}
 
 # The Service for clients. From outside Kubernetes only the main port works: the others name the addresses of pods.
@@ -90,7 +90,7 @@ persistence:
 # The time that a pod has to hand its keys over. Empty: a minute, and a second for each 16 Mi of memory.
 terminationGracePeriodSeconds:
 
-# It follows the processors, because the memory of a cache is always full. `nodes` has no effect then.
+# It follows the CPU load, because the memory of a cache is always full. `nodes` has no effect then.
 autoscaling:
   enabled: false
   minNodes: 3

@@ -153,7 +153,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the invalidator is {{ $value | humanizeDuration }} behind"
           description: >-
-            The cache may hold old values. Look for a very large transaction, for a listed standby that is down or
+            The cache may hold stale values. Look for a very large transaction, for a listed standby that is down or
             behind, and for errors in the invalidator's log.
 
       - alert: RondacheInvalidatorDegraded
@@ -169,7 +169,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: the invalidator's slot holds {{ $value | humanize }}B of PostgreSQL's log"
+          summary: "{{ $labels.job }}: the invalidator's slot holds {{ $value | humanize }}B of PostgreSQL's WAL"
           description: >-
             The invalidator is behind, or a transaction has been open for long. At `max_slot_wal_keep_size` the slot is
             lost, and all prefixes are invalidated. To free the disk now, stop all instances and run
@@ -182,7 +182,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }}: no invalidator reads the log"
+          summary: "{{ $labels.job }}: no invalidator reads the WAL"
           description: >-
-            Changed rows delete no keys, and PostgreSQL keeps its log. `rondache-invalidator check` names the cause.
+            Changed rows delete no keys, and PostgreSQL keeps its WAL. `rondache-invalidator check` names the cause.
             If you have removed the invalidator, run `rondache-invalidator drop-slot`.
