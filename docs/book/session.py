@@ -64,6 +64,9 @@ def compare(block, shown, output):
 
 
 def play(block, shell):
+    for name in block.marked("saved as"):
+        (shell.folder / name).write_text(block.text)
+
     for line in block.marked("first"):
         shell.type(line)
     for line, shown in commands(block):
@@ -85,6 +88,9 @@ def play(block, shell):
 
 
 def is_played(block):
+    if block.marked("saved as"):
+        return True
+
     return not block.marked("tested by") and not all(is_for_developers(line) for line, _ in commands(block))
 
 
