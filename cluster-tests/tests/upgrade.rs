@@ -92,7 +92,7 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
         seed.wait();
         cluster.wait_settled(NODES);
         restart_with_program(cluster, 0, &old);
-        assert!(!cluster.nodes[0].wait().success() && cluster.nodes[0].log().contains("this program is too old"));
+        assert!(!cluster.nodes[0].wait().success() && cluster.nodes[0].log().contains("is too old: it speaks"));
         cluster.nodes[0].program.clone_from(&new);
         cluster.restart(0);
         cluster.wait_settled(NODES);

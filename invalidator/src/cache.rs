@@ -132,7 +132,7 @@ impl<'a> Cache<'a> {
                 [] => "Give these keys a prefix, and that a rule.".to_owned(),
                 prefix => format!("In redis-cli, send: SHIELD SET \"{}\"", prefix.escape_ascii()),
             };
-            doubts.push(format!("{source:?} has no rule, so a slow load can store an old value. {remedy}"));
+            doubts.push(format!("{source:?} has no rule, so a slow load can store a stale value. {remedy}"));
         }
         Ok(doubts)
     }

@@ -160,7 +160,7 @@ impl<'a> ChangeStream<'a> {
                 match template.columns().map(index_of).collect() {
                     Ok(indexes) => relation.templates.push((template, indexes)),
                     Err(column) => {
-                        tracing::error!("the log lacks {name}.{column}, so these changes invalidate whole prefixes");
+                        tracing::error!("the WAL lacks {name}.{column}, so these changes invalidate whole prefixes");
                         relation.is_opaque = true;
                     }
                 }

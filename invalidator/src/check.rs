@@ -37,12 +37,12 @@ impl Findings {
 /// Checks the server's settings and the user.
 pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresConfig) -> Result<Findings> {
     let grant =
-        format!("-- The user may not read the log.\nALTER ROLE {} REPLICATION;", escape_identifier(&config.user));
+        format!("-- The user may not read the WAL.\nALTER ROLE {} REPLICATION;", escape_identifier(&config.user));
     let faults = [
         ("current_setting('server_version_num')::int < 150000", "-- The invalidator needs PostgreSQL 15 or later."),
         (
             "current_setting('wal_level') <> 'logical'",
-            "-- The log has no rows. Restart PostgreSQL after this:\nALTER SYSTEM SET wal_level = logical;",
+            "-- The WAL has no rows. Restart PostgreSQL after this:\nALTER SYSTEM SET wal_level = logical;",
         ),
         (
             &format!("current_setting('synchronous_standby_names') ~* '[*]|{APPLICATION_NAME}'"),
@@ -179,7 +179,7 @@ async fn check_table(
     let columns = BTreeSet::from_iter(table.keys.iter().flat_map(Template::columns));
     if let Some(column) = columns.iter().find(|column| !logged.iter().any(|name| name == *column)) {
         findings.add_sql_comment(&format!(
-            "The log has no column {name}.{column}. Its `keys` can use: {}.",
+            "The WAL has no column {name}.{column}. Its `keys` can use: {}.",
             logged.join(", ")
         ));
     }
@@ -201,10 +201,10 @@ async fn check_table(
         primary.query(&sql).await?
     {
         if is_logged != "t" {
-            findings.add_sql_comment(&format!("{part} writes no log. Name only ordinary, logged tables."));
+            findings.add_sql_comment(&format!("{part} writes no WAL. Name only ordinary, logged tables."));
         } else if has_identity != "t" && full_would_harm == "t" {
             findings.add_sql_comment(&format!(
-                "The log lacks old values of {part}. With REPLICA IDENTITY FULL its UPDATEs would fail, because of a virtual column or \
+                "The WAL lacks old values of {part}. With REPLICA IDENTITY FULL its UPDATEs would fail, because of a virtual column or \
                  another publication. Give it a unique index on its primary key and ({}), and set REPLICA IDENTITY USING INDEX.",
                 list(escape_identifier)
             ));
@@ -226,7 +226,7 @@ async fn check_table(
     );
     if !steps.is_empty() && findings.script.len() == comments_before {
         let lack = if unpublished.is_empty() { "old values" } else { "the changes" };
-        findings.add_sql_comment(&format!("The log lacks {lack} of {quoted}."));
+        findings.add_sql_comment(&format!("The WAL lacks {lack} of {quoted}."));
         // One transaction, because UPDATE fails on a published table without a replica identity. It has a timeout,
         // because an ALTER blocks all queries of the table while it waits for its lock.
         findings.script.push(format!("BEGIN; SET LOCAL lock_timeout = '1s'; {steps}COMMIT;"));

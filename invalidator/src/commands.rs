@@ -102,7 +102,7 @@ pub(crate) async fn dry_run(config: &Config) -> Result<Infallible> {
     let (reader, writer) = stream.start_replication(&slot, &config.postgres.publication).await?;
     let mut changes = ChangeStream::new(config, &servers, reader).await?;
     let done = Cell::new(0);
-    tracing::info!(slot, "reading the log");
+    tracing::info!(slot, "reading the WAL");
 
     let printing = async {
         loop {
@@ -211,7 +211,7 @@ impl<'a> Instance<'a> {
         let slot = slot::ensure(primary, config, servers, cache).await?;
         let stream = servers.open_for_replication().await?.start_replication(&slot, &postgres.publication).await?;
 
-        tracing::info!(slot, server = servers.primary, "reading the log");
+        tracing::info!(slot, server = servers.primary, "reading the WAL");
         problems.replace("tables", findings.script);
         metrics::ACTIVE.set(1);
         self.has_started = true;

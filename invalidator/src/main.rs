@@ -59,7 +59,7 @@ enum Command {
         #[arg(long)]
         metrics: Option<SocketAddr>,
     },
-    /// Remove the replication slot, so that PostgreSQL holds no log for it
+    /// Remove the replication slot, so that PostgreSQL holds no WAL for it
     DropSlot,
 }
 

@@ -17,14 +17,14 @@ use tokio::net::TcpListener;
 
 use crate::{config::Config, connection::Lsn};
 
-pub(crate) static ACTIVE: Metric = Metric::new("active", "1 while this instance reads the log.");
+pub(crate) static ACTIVE: Metric = Metric::new("active", "1 while this instance reads the WAL.");
 pub(crate) static CHANGED_ROWS: Metric = Metric::new("rows_total", "Changed rows.");
 pub(crate) static DELETIONS: Metric = Metric::new("deletions_total", "Deletions of keys, in all three passes.");
 pub(crate) static PREFIX_INVALIDATIONS: Metric = Metric::new("prefix_invalidations_total", "INVALIDATE commands.");
 pub(crate) static ERRORS: Metric = Metric::new("errors_total", "Errors after which this instance began anew.");
-pub(crate) static RETAINED_WAL_BYTES: Metric = Metric::new("slot_bytes", "The log that the replication slot holds.");
+pub(crate) static RETAINED_WAL_BYTES: Metric = Metric::new("slot_bytes", "The WAL that the replication slot holds.");
 static PROBLEMS: Metric = Metric::new("problems", "Problems of tables and servers, which the log names.");
-static LAG: Metric = Metric::new("lag_seconds", "The age of the newest log position that is known to be confirmed.");
+static LAG: Metric = Metric::new("lag_seconds", "The age of the newest WAL position that is known to be confirmed.");
 
 /// Samples of the WAL's end position with their times, oldest first. The lag metric is the age of the front entry: the
 /// newest sample whose position the invalidator has confirmed. Dropping samples can only overstate the lag.

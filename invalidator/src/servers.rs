@@ -83,7 +83,7 @@ impl<'a> Servers<'a> {
     /// An SQL comment for each server that is left out, or not prepared for a switchover.
     pub(crate) fn problems(&self) -> Vec<String> {
         let text = |host| {
-            format!("-- {host} is down, or not a standby of {}. Mend it, or remove it from `hosts`.", self.primary)
+            format!("-- {host} is down, or not a standby of {}. Fix it, or remove it from `hosts`.", self.primary)
         };
         let unprepared = self.roles.iter().filter(|(_, role)| *role == Role::Standby(false)).map(|(host, _)| {
             format!("-- For a switchover, set wal_level and max_slot_wal_keep_size on {host} as on the primary.")

@@ -97,7 +97,7 @@ pub(crate) async fn watch(
         let mut changed = found.shapes.clone();
         changed.retain(|name, shape| !known.get(name).is_some_and(|before| shape.follows_from(before)));
         if !changed.is_empty() {
-            tracing::warn!(tables = ?changed.keys(), "these tables are new, or have changed without rows in the log");
+            tracing::warn!(tables = ?changed.keys(), "these tables are new, or have changed without rows in the WAL");
             tokio::select! {
                 done = invalidate(config, servers, cache, &changed) => done?,
                 () = async {

@@ -166,5 +166,5 @@ class Stack(contextlib.ExitStack):
         """Runs the statements that `check` prints."""
         return self.sql.psql(self.call("check").stdout)
 
-    def start(self, until="reading the log", **variables):
+    def start(self, until="reading the WAL", **variables):
         return Invalidator(self, "run", "--metrics=127.0.0.1:0", **variables).says(until)

@@ -59,7 +59,7 @@ class Case(unittest.TestCase):
                  "CREATE TABLE reversed (path text, id int NOT NULL)", "ALTER TABLE reversed ALTER path SET STORAGE EXTERNAL",
                  "ALTER TABLE pages ATTACH PARTITION reversed FOR VALUES IN (1, 2)",
                  f"INSERT INTO pages VALUES (1, '{(long := 'x' * 5000)}')")
-        dry = Invalidator(self.prepare(TABLES | {"pages": ["page:{id}:{path}"]}), "dry-run").says("reading the log")
+        dry = Invalidator(self.prepare(TABLES | {"pages": ["page:{id}:{path}"]}), "dry-run").says("reading the WAL")
         self.cache("SET", "user:7", "old")
         self.sql("UPDATE comments SET post_id = 11", "INSERT INTO comments VALUES (2, NULL)", "DELETE FROM users",
                  "UPDATE pages SET id = 2",
@@ -233,7 +233,7 @@ class Case(unittest.TestCase):
         invalidator = self.prepare(TABLES | {'"closed.pages"': ["page:{id}"]}).start()
         self.assert_deletes("page:1", self.sql, "INSERT INTO closed.pages VALUES (1)")
         self.sql("DROP TABLE closed.pages")
-        invalidator.says("There is no table").says("reading the log", 2)
+        invalidator.says("There is no table").says("reading the WAL", 2)
         self.assert_deletes("user:7", self.sql, "DELETE FROM users")
 
     def test_changes_of_the_publication_lose_no_row(self):
@@ -255,7 +255,7 @@ class Case(unittest.TestCase):
         invalidator = self.stack.start()
         self.stack.cluster.kill(seed)
         standby.control("promote")
-        invalidator.says("reading the log", 2).says("not a standby of").says("would fill the disk").says(f"{left_behind.host} is far behind")
+        invalidator.says("reading the WAL", 2).says("not a standby of").says("would fill the disk").says(f"{left_behind.host} is far behind")
         self.assert_deletes("user:7", standby, "DELETE FROM users")
 
     def test_problem_of_one_table_is_reported_and_stops_no_other(self):

@@ -22,11 +22,11 @@ use crate::{
 pub(crate) fn config_from_ca_pem(pem: &[u8]) -> Result<ClientConfig, ConfigError> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate = certificate.map_err(|_| ConfigError::Tls("the authorities are not valid PEM"))?;
-        roots.add(certificate).map_err(|_| ConfigError::Tls("an authority's certificate cannot be read"))?;
+        let certificate = certificate.map_err(|_| ConfigError::Tls("the CA certificates are not valid PEM"))?;
+        roots.add(certificate).map_err(|_| ConfigError::Tls("a CA certificate cannot be read"))?;
     }
     if roots.is_empty() {
-        return Err(ConfigError::Tls("the authorities hold no certificate (-----BEGIN CERTIFICATE-----)"));
+        return Err(ConfigError::Tls("the CA bundle holds no certificate (-----BEGIN CERTIFICATE-----)"));
     }
     config_from_roots(roots)
 }
@@ -37,7 +37,7 @@ pub(crate) fn config_from_system_roots() -> Result<ClientConfig, ConfigError> {
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
         return Err(ConfigError::Tls(
-            "the system has no authorities: install ca-certificates, or give tls_authorities",
+            "the system has no CA certificates: install ca-certificates, or give tls_authorities",
         ));
     }
     config_from_roots(roots)

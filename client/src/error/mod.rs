@@ -200,7 +200,7 @@ pub enum LinkError {
     #[error("the credentials are not available: {0}")]
     Credentials(#[source] SharedError<Box<dyn std::error::Error + Send + Sync>>),
     /// The node's certificate is not trusted: it is from an unknown authority, for another name, or expired.
-    #[error("{0}; check the authorities that the client was given, and that the seed is a name in the certificate")]
+    #[error("{0}; check the CA certificates that the client was given, and that the seed is a name in the certificate")]
     Certificate(Arc<str>),
     /// The TLS handshake failed.
     #[error("TLS: {0}; is it a port for TLS?")]

@@ -146,7 +146,7 @@ async fn a_certificate_of_an_unknown_authority_is_refused_by_name() {
     let stranger = Authority::new();
     let reason = connect_error(Client::builder().seed(secured.seed_url()).tls_authorities(stranger.pem())).await;
     assert!(matches!(reason, LinkError::Certificate(_)), "{reason:?}");
-    assert!(!reason.may_pass() && reason.to_string().contains("authorities"), "{reason}");
+    assert!(!reason.may_pass() && reason.to_string().contains("CA certificates"), "{reason}");
 }
 
 #[tokio::test]

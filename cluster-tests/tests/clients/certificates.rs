@@ -61,7 +61,7 @@ fn one_self_signed_file_serves_node_client_and_authority() {
     let Some(folder) = Folder::new() else { return };
     let node = folder.start("ca");
     assert_eq!(folder.ask(&node, "ca"), "PONG\nOK\n");
-    folder.follow_advice(&node.log(), "ca.crt: the certificate is that of an authority");
+    folder.follow_advice(&node.log(), "ca.crt: the certificate is a CA certificate");
     let node = folder.start("ca");
     assert_eq!(folder.ask(&node, "ca"), "PONG\nOK\n");
     assert!(!node.log().contains("openssl"));

@@ -19,7 +19,7 @@ pub enum Refusal {
     NotRondache,
     /// The two ranges of versions do not overlap.
     #[error(
-        "the program of the {} node is too old: the connecting node speaks the cluster versions {} to {}, and the \
+        "the binary of the {} node is too old: the connecting node speaks the cluster versions {} to {}, and the \
          accepting node {} to {}; start the \
          release that the cluster's members run, and upgrade as the changelog says",
         if dialer.1 < accepter.0 { "connecting" } else { "accepting" },

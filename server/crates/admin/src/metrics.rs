@@ -56,11 +56,7 @@ fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
 
     let uptime_ms = clock::unix_ms().saturating_sub(node.started_ms);
     out.gauge("uptime_seconds", "Time since the node started.", uptime_ms as f64 / 1000.0)?;
-    out.counter(
-        "cpu_seconds",
-        "Processor time.",
-        os::user_and_system_cpu_time().iter().sum::<Duration>().as_secs_f64(),
-    )?;
+    out.counter("cpu_seconds", "CPU time.", os::user_and_system_cpu_time().iter().sum::<Duration>().as_secs_f64())?;
     out.counters(
         "wait_seconds",
         "The time in which requests have waited for background work, or for the container's CPU quota.",

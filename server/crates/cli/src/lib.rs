@@ -497,7 +497,7 @@ fn target_args() -> [Arg; 12] {
             .help("A file whose first line is the password"),
         Arg::new("user").long("user").value_name("NAME").help("The user of the password"),
         Arg::new("tls").long("tls").action(ArgAction::SetTrue).requires("cacert").help("Connect with TLS"),
-        file("cacert").help("The authority that has signed the node's certificate"),
+        file("cacert").help("The CA certificate that verifies the node's certificate"),
         file("cert").requires("key").help("A certificate, for a node that asks for one"),
         file("key").requires("cert").help("The private key of that certificate"),
         Arg::new("sni").long("sni").value_name("NAME").requires("tls").help("The name in the node's certificate"),

@@ -85,7 +85,7 @@ fn format_name_and_alias(parameter: &Parameter) -> String {
 /// Formats a parameter's default. A default that depends on the machine is described in words.
 fn format_default(parameter: &Parameter, defaults: &Settings) -> String {
     match parameter.name {
-        "threads" => "the number of processors".to_owned(),
+        "threads" => "the number of CPUs".to_owned(),
         "dir" => "where the node was started".to_owned(),
         _ => match parameter.get(defaults).as_str() {
             "" => "empty".to_owned(),

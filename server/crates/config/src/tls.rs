@@ -124,7 +124,7 @@ impl Settings {
 pub fn refusal_cause(error: &str) -> Option<&'static str> {
     let causes = [
         ("UnsupportedCertVersion", "has X.509 version 1"),
-        ("CaUsedAsEndEntity", "is that of an authority (CA:TRUE)"),
+        ("CaUsedAsEndEntity", "is a CA certificate (CA:TRUE)"),
         ("UnsupportedSignatureAlgorithm", "has an unsupported signature, such as SHA-1"),
         ("not valid for any names", "has no subjectAltName"),
     ];
@@ -140,7 +140,7 @@ pub fn signing_advice(file: &str, key: &str, authority: Option<&str>, hosts: &[&
         None => ("and let clients trust it".to_owned(), format!("-key {key}")),
         Some(path) => {
             let key = shell_word(&std::path::Path::new(path).with_extension("key").to_string_lossy());
-            (format!("if the authority's key is {key}"), format!("-CA {} -CAkey {key}", shell_word(path)))
+            (format!("if the CA's key is {key}"), format!("-CA {} -CAkey {key}", shell_word(path)))
         }
     };
 

@@ -24,7 +24,7 @@ pub fn check_compatible(version: u16, (min, max): (u16, u16)) -> Result<(), Stri
         _ => return Ok(()),
     };
     Err(format!(
-        "this program is too {age}: it speaks the cluster versions {min} to {max}, and the cluster has version {version}; {remedy}"
+        "this binary is too {age}: it speaks the cluster versions {min} to {max}, and the cluster has version {version}; {remedy}"
     ))
 }
 

@@ -119,7 +119,7 @@ pub fn diagnose_cluster(status: &ClusterStatus) -> Vec<Problem> {
             });
         }
         if member.cluster_version_max < status.cluster_version {
-            let what = format!("the program of {name} is too old for cluster version {}", status.cluster_version);
+            let what = format!("the binary of {name} is too old for cluster version {}", status.cluster_version);
             problems.push(problem(what, "restart it with the release that the other members run"));
         }
         if let Some(lag_ms) = lag_ms.filter(|lag_ms| *lag_ms > REPLICATION_LAG_MS_MAX) {

@@ -37,7 +37,7 @@ pub(crate) fn commands() -> [Command; 2] {
                 .hide(name == "import"),
             switch("replace", "Replace keys that the destination has already, or an existing file"),
             of_server("server-password", "PASSWORD", "Its password").env("REDISCLI_AUTH").hide_env_values(true),
-            of_server("server-cacert", "FILE", "The authority of its certificate [default: the system's]"),
+            of_server("server-cacert", "FILE", "Its CA certificate [default: the system's]"),
             of_server("server-cert", "FILE", "A certificate, if it asks for one").requires("server-key"),
             of_server("server-key", "FILE", "The private key of that certificate").requires("server-cert"),
             of_server("server-sni", "NAME", "The name in its certificate"),

@@ -72,7 +72,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         ValueFormat::Integer { min: 1, max: 1024 },
         |s| s.threads as i64,
         |s, count| s.threads = count as usize,
-        "The number of threads that serve clients. By default one per processor.",
+        "The number of threads that serve clients. By default one per CPU.",
     )
     .alias("io-threads")
     .startup_only(),
@@ -219,7 +219,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         ValueFormat::Switch,
         |s| i64::from(s.process.is_daemon),
         |s, on| s.process.is_daemon = on != 0,
-        "Whether the program returns at once, and the node runs in the background. It does not under systemd's `Type=notify`.",
+        "Whether the command returns at once, and the node runs in the background. It does not under systemd's `Type=notify`.",
     )
     .startup_only(),
     Parameter::text(

@@ -63,7 +63,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
             s.tls.cert_file = path.to_owned();
             Ok(())
         },
-        "The node's certificate in PEM format, followed by those of intermediate authorities. The node notices within \
+        "The node's certificate in PEM format, followed by those of intermediate CAs. The node notices within \
          a second if this or another file for TLS changes, and uses it for new connections.",
     ),
     Parameter::text(
@@ -95,7 +95,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
             s.tls.ca_cert_file = path.to_owned();
             Ok(())
         },
-        "The certificates of the authorities that sign the clients' certificates, in PEM format.",
+        "The CA certificates that verify the clients' certificates, in PEM format.",
     ),
     Parameter::text(
         "tls-ca-cert-dir",
@@ -118,7 +118,7 @@ pub(super) const PARAMETERS: &[Parameter] = &[
                 _ => ClientCertPolicy::Required,
             };
         },
-        "Whether clients need a certificate that one of the authorities has signed. `optional`: they may have one.",
+        "Whether clients need a certificate that one of the CAs has signed. `optional`: they may have one.",
     ),
     Parameter::number(
         "tls-auth-clients-user",

@@ -152,7 +152,7 @@ impl Node {
                 ONGOING_PROBLEM_TTL,
                 "this node is much slower than the other members, so it serves nothing and they take its slots"
                     .to_owned(),
-                "check its machine for swapping and a lack of processor time; it returns when it has run well for 10 s",
+                "check its machine for swapping and a lack of CPU time; it returns when it has run well for 10 s",
             );
             thread::sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS));
             self.progress.record_pace(clock::boot_ms());

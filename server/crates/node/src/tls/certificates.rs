@@ -75,7 +75,7 @@ pub enum TlsError {
     #[error(transparent)]
     Rustls(#[from] RustlsError),
     /// rustls rejects the CA certificates.
-    #[error("the certificates of the authorities: {0}")]
+    #[error("the CA certificates: {0}")]
     Authorities(#[from] VerifierBuilderError),
 }
 

@@ -244,7 +244,7 @@ impl BusListener {
                     tokio::task::yield_now().await;
                 }
                 Ok(Some(None)) => {
-                    tracing::warn!(peer = ?from, "dropped a control message that this program does not know")
+                    tracing::warn!(peer = ?from, "dropped a control message that this binary does not know")
                 }
                 Ok(None) => return,
                 Err(error) => {

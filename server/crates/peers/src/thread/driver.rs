@@ -262,7 +262,7 @@ impl Driver {
 
         for refusal in version_refusals {
             let remedy = "if that node is of this cluster, the two sides may serve different data: restart the older \
-                          program's nodes with the newer release";
+                          binary's nodes with the newer release";
             self.ends.problems.raise(2 * SEED_POLL_INTERVAL_MAX, refusal, remedy);
         }
 

@@ -127,7 +127,7 @@ fn advice_for_event(kind: &str) -> &'static str {
              ranges."
         }
         "fast-command" => {
-            "Commands of constant time are slow only where the processor is short: look at its load and its swapping."
+            "Commands of constant time are slow only where CPU time is short: look at the machine's load and swapping."
         }
         _ => "",
     }

@@ -198,7 +198,7 @@ impl Coordination {
         #[cfg(feature = "testing")]
         assert!(is_seeded, "the store had keys before it had the cluster's hash seed");
         if !is_seeded {
-            tracing::error!("the node held keys before it was in a cluster, so it may serve old values; restart it");
+            tracing::error!("the node held keys before it was in a cluster, so it may serve stale values; restart it");
         }
         _ = self.replication.is_store_seeded.set(());
 

@@ -168,6 +168,6 @@ mod tests {
         fs::write(&path, r#"{"changes": [{"item": ["Tag", "t"]}], "cluster_version": 2}"#).unwrap();
         let [old, new] = [(1, 1), (1, 2)].map(|versions| read(&path.to_string_lossy(), versions).unwrap_err());
         fs::remove_file(path).unwrap();
-        assert!(old.contains("this program is too old") && new.contains("cannot read"), "{old}\n{new}");
+        assert!(old.contains("this binary is too old") && new.contains("cannot read"), "{old}\n{new}");
     }
 }
