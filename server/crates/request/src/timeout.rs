@@ -52,6 +52,7 @@ fn checked_timeout_ms(timeout_ms: u64, now_ms: u64) -> Result<Option<u64>, Comma
 }
 
 /// Whether a call may wait for its keys.
+#[inline]
 pub fn may_block(spec: &CommandSpec, args: &Args<'_>) -> bool {
     spec.timeout_index(args.len(), |index| args.get(index)).is_some()
 }

@@ -573,7 +573,7 @@ impl Links {
                             remote.items[index].state = State::Sent { peer, frame };
                             following.push(slot);
                         }
-                        None if following.contains(&slot) => {
+                        None if !following.is_empty() && following.contains(&slot) => {
                             self.decided.set(slot, RoutingDecision::Hold);
                             is_held_up = true;
 
@@ -804,7 +804,9 @@ fn assign_replies(
         match status {
             // An earlier write of this frame to the same slot got `Status::Lost`: the slot moved before the replicas
             // confirmed it. That write is retried. Retry this request too, so that it still runs after the write.
-            Status::Done | Status::Leased | Status::Unconfirmed if lost.contains(&item.slot) => remote.retry(index),
+            Status::Done | Status::Leased | Status::Unconfirmed if !lost.is_empty() && lost.contains(&item.slot) => {
+                remote.retry(index)
+            }
             Status::Done | Status::Leased => {
                 answered.has_progress = true;
                 remote.set_request_state(index, State::Done { from, len });
