@@ -35,6 +35,9 @@ use crate::remote::merge::SplitCommand;
 
 /// The connection's other requests wait meanwhile, so the attempts must end. Their pauses add up to half a second.
 const ATTEMPTS_MAX: u32 = 32;
+/// A key at the destination may be the copy of an equal RENAME, which a client has repeated after a reconnect. That
+/// one gets this many attempts' time to delete the source.
+const TAKEN_ATTEMPTS_MAX: u32 = 10;
 /// Each pause between two attempts is longer than the last by this much.
 const PAUSE_INCREMENT: Duration = Duration::from_millis(1);
 
@@ -131,7 +134,9 @@ impl CrossSlotRename {
             (Step::Commit, Yes) | (Step::Announce, _) => Next::Reply(Vec::from(if self.is_nx { YES } else { OK })),
 
             (Step::Read | Step::Store, Refused(error)) => Next::Reply(error),
-            (Step::Store, No) => Next::Reply(Vec::from(if self.is_nx { NO } else { TAKEN_ERROR })),
+            (Step::Store, No) if self.is_nx => Next::Reply(NO.to_vec()),
+            (Step::Store, No) if self.attempts < TAKEN_ATTEMPTS_MAX => Next::Step(Step::Read),
+            (Step::Store, No) => Next::Reply(TAKEN_ERROR.to_vec()),
 
             (Step::CheckFlushes | Step::Commit, No) => {
                 self.error = (self.attempts == ATTEMPTS_MAX).then(|| CONTENDED_ERROR.to_vec());
