@@ -114,9 +114,7 @@ impl CacheState {
     }
 
     async fn delete_with_retries(&self, mut targets: Vec<Target>, until: Instant) {
-        let may_pass = |error: ClientError| {
-            !matches!(error, ClientError::Closed) && error.code() != Some("NOPERM") && !error.is_unknown_command()
-        };
+        let may_pass = |error: ClientError| !matches!(error, ClientError::Closed) && !error.is_command_unavailable();
 
         let mut goes_on = self.delete(&mut targets).await.is_err_and(may_pass);
         let mut targets = VecDeque::from(targets);

@@ -130,6 +130,13 @@ impl ClientError {
         matches!(self, Self::Server(error) if error.text().contains("unknown command"))
     }
 
+    /// Whether an ACL or a `rename-command` forbids the command, or the server does not have it.
+    #[cfg(feature = "cache")]
+    pub(crate) fn is_command_unavailable(&self) -> bool {
+        let is_disabled = matches!(self, Self::Server(error) if error.text().contains("command is disabled"));
+        is_disabled || self.is_unknown_command() || self.code() == Some("NOPERM")
+    }
+
     /// Returns the code of an error reply, such as `WRONGTYPE` or `OOM`. Returns `None` for all other errors.
     #[must_use]
     pub fn code(&self) -> Option<&str> {

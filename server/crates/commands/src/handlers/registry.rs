@@ -45,21 +45,33 @@ fn has_counterparts(spec: &CommandSpec) -> bool {
 /// Runs one of Rondache's own commands, unless `rename-command` hides a counterpart. As a handler, this check covers
 /// scripts and transactions, and costs other commands nothing.
 fn run_own_command(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    check_renamed_counterparts(ctx, args)?;
+
     let name = ctx.spec.name;
-
-    if let Some(redis) = ctx.settings.as_redis.as_ref().filter(|redis| !redis.has_renamed(name)) {
-        let counterparts = subcommand_or_own_spec(ctx.spec, args).counterparts_of_call(|index| args.get(index));
-        if let Some(hidden) = counterparts.iter().find(|counterpart| redis.has_renamed(counterpart)) {
-            return Err(CommandError::err(format_args!(
-                "this command is disabled, because rename-command hides '{hidden}'. To use it, rename '{name}', too"
-            )));
-        }
-    }
-
     match OWN_HANDLERS.iter().find(|(own, _)| *own == name) {
         Some((_, handler)) => handler(ctx, args),
         None => Err(super::unknown_command_error(args)),
     }
+}
+
+fn check_renamed_counterparts(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
+    let Some(redis) = ctx.settings.as_redis.as_ref() else { return Ok(()) };
+    let name = ctx.spec.name;
+    let called = subcommand_or_own_spec(ctx.spec, args);
+
+    // RONDACHE's subcommands have unrelated powers, so a new name for all of them enables none. STATUS always works,
+    // because `rondache status` and `rondache doctor` need it.
+    let is_rondache = name == "rondache";
+    let is_exempt = if is_rondache { called.name == "status" } else { redis.has_renamed(name) };
+    if is_exempt {
+        return Ok(());
+    }
+
+    let counterparts = called.counterparts_of_call(|index| args.get(index));
+    let Some(hidden) = counterparts.iter().find(|counterpart| redis.has_renamed(counterpart)) else { return Ok(()) };
+
+    let remedy = if is_rondache { String::new() } else { format!(". To use it, rename '{name}', too") };
+    Err(CommandError::err(format_args!("this command is disabled, because rename-command hides '{hidden}'{remedy}")))
 }
 
 fn pipeline_order(spec: &CommandSpec) -> PipelineOrder {
