@@ -149,3 +149,14 @@ fn user_who_may_only_read_gets_no_lease_through_any_node() {
         assert!(call::<Option<String>>(&mut loader, &get).is_none());
     }
 }
+
+#[test]
+fn denied_category_cancels_an_earlier_rule_that_names_a_command() {
+    let node = NodeProcess::start_standalone(&[]);
+
+    let mut denied = connect_with_rules(&node, "~* +invalidate -@dangerous +@write -flushdb");
+    assert_refused(&mut denied, "INVALIDATE app:", "no permissions");
+
+    let mut allowed = connect_with_rules(&node, "~* -@dangerous +invalidate +@write -flushdb");
+    call::<u64>(&mut allowed, "INVALIDATE app:");
+}

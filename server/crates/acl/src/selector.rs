@@ -61,8 +61,8 @@ pub(crate) struct Selector {
     commands: CommandSet,
     /// Those of `commands` that Redis has, too. They need no check of counterparts.
     redis_commands: CommandSet,
-    /// The commands that a rule allows by name.
-    named_commands: CommandSet,
+    /// The commands that a rule allows by name, and that no later rule denies.
+    pub(crate) named_commands: CommandSet,
     /// Rules such as `+select|0`: a command's bit in `CommandSet`, and a first argument with which it is allowed.
     first_args: Vec<(u16, Box<str>)>,
     /// Whether the rules begin with `+@all`, and not with `-@all`.

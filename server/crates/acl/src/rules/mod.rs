@@ -12,7 +12,10 @@ pub mod absent;
 use std::fmt::{self, Write as _};
 
 use crate::{
-    selector::{AllowedDatabases, KeyPattern, KeyRights, Pattern, ResolvedCommand, Selector, category},
+    selector::{
+        AllowedDatabases, CommandSet, KeyPattern, KeyRights, Pattern, ResolvedCommand, Selector, category,
+        command_bits_of,
+    },
     user::{PasswordHash, User},
 };
 
@@ -288,7 +291,27 @@ fn apply_command_rule(selector: &mut Selector, name: &str, allows: bool) -> Resu
     }
 
     selector.record_command_rule(name, allows);
+    if name.starts_with('@') {
+        selector.named_commands = commands_allowed_by_name(selector);
+    }
     Ok(())
+}
+
+/// The commands that a rule allows by name, and that no later rule denies. Only the recorded rules count, because other
+/// nodes and the ACL file get no others.
+fn commands_allowed_by_name(selector: &Selector) -> CommandSet {
+    let mut commands = CommandSet::NONE;
+
+    for rule in &selector.command_rules {
+        if let Some(named) = ResolvedCommand::find(&rule.name) {
+            commands.set(named.bit_indexes(), rule.allows);
+        } else if !rule.allows
+            && let Some(denied) = rule.name.strip_prefix('@').and_then(category)
+        {
+            commands.set(command_bits_of(denied), false);
+        }
+    }
+    commands
 }
 
 /// Creates a user from rules that are separated by spaces.
