@@ -160,3 +160,22 @@ fn denied_category_cancels_an_earlier_rule_that_names_a_command() {
     let mut allowed = connect_with_rules(&node, "~* -@dangerous +invalidate +@write -flushdb");
     call::<u64>(&mut allowed, "INVALIDATE app:");
 }
+
+#[test]
+fn user_who_may_only_read_misses_a_stale_value_and_leaves_it_to_others() {
+    let mut node = NodeProcess::start_standalone(&[]);
+    let mut reader = connect_with_rules(&node, "~* +@read");
+    let mut loader = node.connect();
+    call::<()>(&mut loader, "SHIELD SET row: STALE 1h");
+    call::<()>(&mut loader, "SET row:1 old PX 500");
+
+    node.wait_until("hides the stale value", |_| call::<Option<String>>(&mut reader, "GET row:1").is_none());
+    assert_refused(&mut reader, "FETCH row:1", "no lease");
+    assert_refused(&mut reader, "FETCH row:2", "no lease");
+    node.wait_until("counts three misses", |_| {
+        call::<String>(&mut loader, "INFO stats").contains("keyspace_misses:3\r")
+    });
+
+    let (value, _, _): Fetched = call(&mut loader, "FETCH row:1");
+    assert_eq!(value.as_deref(), Some("old"));
+}

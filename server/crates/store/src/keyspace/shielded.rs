@@ -393,7 +393,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Records a miss for which the client got no lease. The client may load and store the value anyway, so the shield
-    /// must expect its write. `is_get` means that the read was a GET in a transaction or a script.
+    /// must expect its write. `is_get` means that the read was a GET.
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
         let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
         match self.load_record_or_insert(key, rule) {

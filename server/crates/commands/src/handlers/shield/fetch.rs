@@ -75,8 +75,9 @@ fn parse_fetch_options(args: &Args<'_>) -> Result<FetchOptions, CommandError> {
 pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
     let key = ctx.key(args, 1);
     let fetch = parse_fetch_options(args)?;
+    let is_counted = args.get(0) != QUIET_FETCH.as_bytes();
 
-    let verdict = shield_verdict(ctx, &key, fetch)?;
+    let verdict = shield_verdict(ctx, &key, fetch, is_counted)?;
     note_shield_verdict(ctx, &key, verdict);
     let (token, missing_ms) = match verdict {
         Some(ReadVerdict::Wait(wait_ms)) => return ctx.wait_for_load(&key, wait_ms, TimeoutReply::NotFetched),
@@ -90,7 +91,7 @@ pub(super) fn fetch(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
     let exists = ctx.ks.exists(&key);
     let is_renewal = fetch.renews && exists;
-    if !is_renewal && args.get(0) != QUIET_FETCH.as_bytes() {
+    if !is_renewal && is_counted {
         if exists && token.is_some() {
             ctx.ks.count_reload(&key);
         } else {
@@ -119,6 +120,7 @@ fn shield_verdict(
     ctx: &mut Ctx<'_, '_>,
     key: &Key<'_>,
     fetch: FetchOptions,
+    is_counted: bool,
 ) -> Result<Option<ReadVerdict>, CommandError> {
     if ctx.waiting.is_in_transaction_or_script() {
         return Ok(None);
@@ -127,7 +129,10 @@ fn shield_verdict(
 
     if !ctx.may_store_with(&["fill"], key) {
         // A reply without a token would say that another client is loading, and this one would wait in vain.
-        if fetch.renews || !ctx.ks.exists(key) {
+        if fetch.renews || ctx.is_missing_or_stale(key) {
+            if is_counted {
+                count_load_without_token(ctx, key);
+            }
             return Err(CommandError::coded("NOPERM No permissions to FILL this key, so FETCH gives no lease"));
         }
         return Ok(None);
@@ -137,6 +142,14 @@ fn shield_verdict(
     let mut client = ctx.reading_client();
     client.id = if client.id == 0 { ctx.session.client.id } else { client.id };
     Ok(ctx.ks.fetch(key, client, fetch))
+}
+
+fn count_load_without_token(ctx: &Ctx<'_, '_>, key: &Key<'_>) {
+    if ctx.ks.peek(key).is_some() {
+        ctx.ks.count_reload(key);
+    } else {
+        ctx.ks.read_counting_miss_if(key, || true);
+    }
 }
 
 /// `FILL key token value [EX s | PX ms]`

@@ -46,6 +46,12 @@ impl Ctx<'_, '_> {
         })
     }
 
+    /// Whether the key is missing, or only kept by its rule's `STALE` period.
+    pub(crate) fn is_missing_or_stale(&self, key: &Key<'_>) -> bool {
+        let Some(entry) = self.ks.peek(key) else { return true };
+        entry.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= self.now_ms())
+    }
+
     /// Whether the read has already waited for a load.
     #[inline]
     pub(crate) fn has_waited_for_load(&self) -> bool {

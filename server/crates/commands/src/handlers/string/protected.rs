@@ -40,8 +40,8 @@ pub(super) fn get(ctx: &mut Ctx<'_, '_>, key: &Key<'_>, nil_causes_load: bool) -
             ctx.ks.subtract_hits_and_misses(0, nil_causes_load.into());
             ctx.wait_for_load(key, wait_ms, TimeoutReply::Null)?;
         }
-        // The client loads the key early, so its read was no hit after all.
-        Some(ReadVerdict::Lease) if ctx.ks.exists(key) => {
+        // The client loads the key although it exists, so its read was no hit after all.
+        Some(ReadVerdict::Lease | ReadVerdict::Nil) if ctx.ks.exists(key) => {
             ctx.ks.subtract_hits_and_misses(1, 0);
             if nil_causes_load {
                 ctx.ks.count_reload(key);
@@ -73,16 +73,23 @@ fn shield_verdict(ctx: &mut Ctx<'_, '_>, key: &Key<'_>) -> Result<Option<ReadVer
         return Ok(None);
     }
 
-    let is_atomic = ctx.waiting.is_in_transaction_or_script();
-    if !is_atomic {
-        ctx.require_owner(key)?;
-    }
-
-    if is_atomic || !ctx.may_store_with(STORING_COMMANDS, key) {
+    if ctx.waiting.is_in_transaction_or_script() {
         if !ctx.ks.exists(key) {
             ctx.ks.note_miss(key, true);
         }
         return Ok(None);
+    }
+    ctx.require_owner(key)?;
+
+    if !ctx.may_store_with(STORING_COMMANDS, key) {
+        // This user triggers no reload, so it would get a stale value again and again.
+        if !ctx.is_missing_or_stale(key) {
+            return Ok(None);
+        }
+
+        // The application may store the value as another user, and that SET may be outdated.
+        ctx.ks.note_miss(key, true);
+        return Ok(Some(ReadVerdict::Nil));
     }
 
     let verdict = ctx.ks.read_protected(key, ctx.reading_client());
