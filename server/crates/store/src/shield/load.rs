@@ -56,7 +56,7 @@ bitflags! {
     }
 }
 
-/// The shield's load record for one key: its lease, and its recent misses and changes. It takes 36 bytes.
+/// The shield's load record for one key: its lease, and its recent misses and changes. It takes 40 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadRecord {
     /// When the last lease was granted, or when a miss began a load without a lease.
@@ -79,7 +79,7 @@ pub struct LoadRecord {
     /// When the lease holder's own repeated read stops waiting, in ms after `leased_at`. 0: it has not waited.
     holder_wait_ends_ms: u16,
     /// The number of the last INVALIDATE that this state has taken into account.
-    pub(super) invalidation: u16,
+    pub(super) invalidation: u32,
     flags: LoadFlags,
 }
 
@@ -534,7 +534,7 @@ mod tests {
 
     #[test]
     fn state_has_36_bytes() {
-        assert_eq!(size_of::<LoadRecord>(), 36);
+        assert_eq!(size_of::<LoadRecord>(), 40);
     }
 
     #[test]
