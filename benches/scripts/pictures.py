@@ -109,7 +109,7 @@ def placement():
 def store(client, keys, ttl_s=TTL_S):
     for at in range(0, len(keys), 2000):
         part = keys[at : at + 2000]
-        client("MSETEX", len(part), *(word for key in part for word in (key, b"v")), "EX", ttl_s)
+        client("MSETEX", len(part), *(word for key in part for word in (key, b"9.90")), "EX", ttl_s)
 
 
 def count_misses(port):

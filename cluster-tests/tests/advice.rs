@@ -273,6 +273,47 @@ fn rule_above_sessions_is_advised_only_once_they_are_set_apart() {
 }
 
 #[test]
+fn rule_is_advised_for_cached_integers_but_not_above_markers() {
+    for (writes, is_advised) in [
+        (&["app:#:revoked_token 1"][..], false),
+        (&["app:#:banned 1", "app:#:profile ann"][..], false),
+        (&["app:jti:# 1"][..], false),
+        (&["app:deny:# True"][..], false),
+        (&["app:nonce:# x"][..], false),
+        (&["app:page:# text"][..], true),
+        (&["app:# 990"][..], true),
+    ] {
+        let node = NodeProcess::start_standalone(&["--threads", "1"]);
+        let mut link = node.connect();
+        for write in writes {
+            for number in 100..500 {
+                call::<()>(&mut link, &format!("SET {} EX 600", write.replace('#', &number.to_string())));
+            }
+        }
+        cause_stampedes(&mut link, "app:");
+
+        let text = output_of(&node, "advise");
+        assert!(text.contains("loaded several times"), "{writes:?}: {text}");
+        assert_eq!(text.contains("SHIELD SET app:"), is_advised, "{writes:?}: {text}");
+    }
+}
+
+#[test]
+fn note_on_a_rule_escapes_its_prefix() {
+    let node = NodeProcess::start_standalone(&["--threads", "1"]);
+    let mut link = node.connect();
+    redis::cmd("SHIELD").arg(&["SET", "a';id;:", "LEASE", "60s"]).exec(&mut link).expect("a rule");
+
+    let mut callers = redis::pipe();
+    (0..20).for_each(|_| _ = callers.get("a';id;:1"));
+    (0..20).for_each(|_| _ = callers.set("a';id;:1", "v"));
+    callers.exec(&mut link).expect("no error");
+
+    let text = output_of(&node, "advise");
+    assert!(text.contains(r"missing keys of 'a\x27\x3bid\x3b:'") && !text.contains(";id"), "{text}");
+}
+
+#[test]
 fn no_shell_interprets_the_name_of_a_key() {
     let node = NodeProcess::start_standalone(&["--threads", "1"]);
     let mut link = node.connect();
@@ -310,6 +351,7 @@ fn doctor_names_evicted_collections_and_one_keep_for_all_members() {
         collections.sadd(format!("tag:{number}"), format!("page:{number}"));
         collections.rpush(format!("jobs:{}:ready", String::from_iter((0..8).map(|_| fastrand::lowercase()))), 1);
         collections.sadd(format!("page:{number}:likes"), 1);
+        collections.sadd(format!("user{number}"), 1);
         collections.sadd(format!("x 0 y:{number}"), 1);
     }
     collections.exec(&mut link).expect("no error");
@@ -322,6 +364,7 @@ fn doctor_names_evicted_collections_and_one_keep_for_all_members() {
     let text = output_of(node, "doctor");
     assert!(text.contains("lists of `jobs:`, sets of `tag:`") && text.contains("a flush no longer finds"), "{text}");
     assert!(text.contains("sets of `page:`") && text.contains("a prefix of their own"), "{text}");
+    assert!(text.contains("sets of `user`") && text.contains("every key that begins with it"), "{text}");
 
     let public = node.admin_get("/cluster").expect("a response").1;
     let mut guest = node.connect();

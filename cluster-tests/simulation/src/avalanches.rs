@@ -20,7 +20,8 @@ struct Workload {
     skew: i32,
 }
 
-const PRICES: Workload = Workload { prefix: "price:", store: "SET K v EX 90", read: "GET K", reads_per_ms: 7, skew: 1 };
+const PRICES: Workload =
+    Workload { prefix: "price:", store: "SET K 9.90 EX 90", read: "GET K", reads_per_ms: 7, skew: 1 };
 
 struct Site {
     node: Harness,
@@ -109,7 +110,7 @@ fn forecast_has_the_time_and_the_peak_of_the_loads() {
 
 #[test]
 fn advised_commands_keep_the_peak_below_their_figures() {
-    for workload in [PRICES, Workload { store: "SET K v|EXPIRE K 90", ..PRICES }] {
+    for workload in [PRICES, Workload { store: "SET K 9.90|EXPIRE K 90", ..PRICES }] {
         let mut site = Site::start(workload);
         let avalanche = site.avalanche();
         let [next, this] = [1, 2].map(|at| site.follow(&avalanche["advice"][at]));
@@ -129,7 +130,7 @@ fn commands_of(avalanche: &Value) -> Vec<String> {
 #[test]
 fn families_that_expire_together_get_jitter_and_no_other_key_does() {
     let prefix = "brand: item: offer: page: price: stock: session: revoked_token:";
-    let mut site = Site::start(Workload { prefix, store: "SET K v EX 600", reads_per_ms: 4, ..PRICES });
+    let mut site = Site::start(Workload { prefix, store: "SET K 9.90 EX 600", reads_per_ms: 4, ..PRICES });
 
     let commands = commands_of(&site.avalanche());
     let named = commands.iter().map(|command| command.split(' ').nth(2));
@@ -145,9 +146,9 @@ fn families_that_expire_together_get_jitter_and_no_other_key_does() {
 #[test]
 fn avalanche_gets_no_command_that_may_harm_or_hardly_helps() {
     for workload in [
-        Workload { store: "SET K v EX 120", reads_per_ms: 2, ..PRICES },
+        Workload { store: "SET K 9.90 EX 120", reads_per_ms: 2, ..PRICES },
         Workload { prefix: "app: app:revoked:", ..PRICES },
-        Workload { store: "SET K v EX 600|SET K:banned 1 EX 600", ..PRICES },
+        Workload { store: "SET K 9.90 EX 600|SET K:banned 1 EX 600", ..PRICES },
         Workload { prefix: ":1:", ..PRICES },
         Workload { prefix: "", ..PRICES },
     ] {
@@ -179,11 +180,12 @@ fn early_loads_are_not_advised_above_exempt_keys() {
 #[test]
 fn steady_traffic_counters_sessions_and_unread_keys_get_no_warning() {
     for workload in [
-        Workload { store: "SET K v EX T", ..PRICES },
+        Workload { store: "SET K 9.90 EX T", ..PRICES },
+        Workload { store: "SET K true EX 90", ..PRICES },
         Workload { store: "INCR K|EXPIRE K 90", ..PRICES },
         Workload { store: "HINCRBY K f 1|EXPIRE K 90", read: "HGET K f", ..PRICES },
         Workload { read: "GET K|EXPIRE K 90", ..PRICES },
-        Workload { read: "SET K v EX 90|GET K", ..PRICES },
+        Workload { read: "SET K 9.90 EX 90|GET K", ..PRICES },
         Workload { prefix: "user:7:session:", ..PRICES },
         Workload { prefix: "kept:", ..PRICES },
         Workload { read: "GET price:1", ..PRICES },

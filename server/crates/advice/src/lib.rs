@@ -312,7 +312,8 @@ pub struct ReportContext<'a> {
     pub ttl_jitter_percent: u8,
     /// The setting `ttl-jitter-min`.
     pub ttl_jitter_min_ms: u64,
-    /// The families that have sessions, markers or counters, or whose names suggest that.
+    /// The families that have sessions, markers or counters, or whose names suggest that. A final `*` stands for
+    /// such keys among a family's other keys.
     pub sensitive_prefixes: Vec<&'a str>,
     /// The Unix time.
     pub now_ms: u64,

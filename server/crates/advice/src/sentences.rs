@@ -226,22 +226,31 @@ fn stampede_advice(family: &KeyFamilyStats, reader: &ReportContext<'_>) -> Optio
 
     if let Some(covered) = sessions_below(prefix, reader) {
         let name = if (reader.may_see)(&format!("{covered}*")) { show_name(covered) } else { "…".to_owned() };
-        let text =
-            format!("{text} It would also cover `{name}`, so first give that prefix a rule with LEASE 0 JITTER 0.");
+        let obstacle = if covered == prefix {
+            "Some of them look like sessions or markers, so first give the cached values a prefix of their own."
+                .to_owned()
+        } else {
+            format!("It would also cover `{name}`, so first give that prefix a rule with LEASE 0 JITTER 0.")
+        };
+        let text = format!(
+            "{text} {obstacle} Integers and flags count as markers, unless ttl-jitter-keys names their prefix."
+        );
         return Some(recommendation(level, text, None));
     }
     Some(recommendation(level, text, Some(AdvisedCommand::call("SHIELD SET", prefix, &options))))
 }
 
-/// A family that is named like sessions or locks, and that a rule for `prefix` would cover.
+/// A family with sessions, markers or counters that a rule for `prefix` would cover. The family of `prefix` itself
+/// counts only if it is mixed: if it has nothing but integers, then these are what the stampedes have loaded.
 fn sessions_below<'a>(prefix: &str, reader: &ReportContext<'a>) -> Option<&'a str> {
     let is_set_apart = |family: &[u8]| {
         let rule_len = reader.rules.matching_rule(family).map(|rule| rule.prefix.len());
         rule_len.max(reader.rules.keep.prefix_len(0, family)) > Some(prefix.len())
     };
 
-    let mut below = reader.sensitive_prefixes.iter().copied().filter(|family| family.starts_with(prefix));
-    below.find(|family| suggests_other_than_cached_values(family.as_bytes()) && !is_set_apart(family.as_bytes()))
+    let below =
+        reader.sensitive_prefixes.iter().copied().filter(|family| family.starts_with(prefix) && *family != prefix);
+    below.map(|family| family.trim_end_matches('*')).find(|family| !is_set_apart(family.as_bytes()))
 }
 
 fn wasted_memory_advice(advice: &Advice, family: &KeyFamilyStats) -> Option<Recommendation> {

@@ -85,6 +85,9 @@ impl Evictions {
             } else if evicted.values_share > VALUES_SHARE_MAX {
                 "the prefix also has strings or hashes. If none is a cached value, name it in the setting 'keep'. \
                  Otherwise give the collections a prefix of their own, and keep that"
+            } else if prefix.ends_with(char::is_alphanumeric) {
+                "the setting 'keep' takes prefixes, so this name would also keep every key that begins with it. Add it \
+                 if no cached value ever does. Otherwise give the collections a prefix of their own, and keep that"
             } else if kept_share + evicted.share > KEPT_SHARE_MAX {
                 "unless they are cached values, add memory, and then name the prefix in the setting 'keep'. Now they \
                  would hardly fit into the half of maxmemory that kept keys may use"

@@ -1,7 +1,7 @@
 //! The notes of `rondache doctor` and `rondache advise` on rules that do not suit their clients.
 
-use rondache_advice::AdvisedCommand;
-use rondache_config::shield::{show_options, show_prefix};
+use rondache_advice::{AdvisedCommand, show_name};
+use rondache_config::shield::show_options;
 use rondache_status::problems::{Problem, problem};
 use rondache_store::shield::{
     rules::{Options, Rule},
@@ -17,8 +17,13 @@ pub(super) fn of_rule(rule: &Rule) -> impl Iterator<Item = Problem> {
     rule.findings(now_ms).map(move |finding| describe(rule, finding)).chain(longer_wait)
 }
 
+/// The rule's prefix for a sentence, which may be pasted into a shell along with its command.
+fn name_of(rule: &Rule) -> String {
+    if rule.prefix.is_empty() { "*".to_owned() } else { show_name(&String::from_utf8_lossy(&rule.prefix)) }
+}
+
 fn describe(rule: &Rule, finding: Finding) -> Problem {
-    let prefix = show_prefix(&rule.prefix);
+    let prefix = name_of(rule);
 
     match finding {
         Finding::ClientsCannotWait => problem(
@@ -51,7 +56,7 @@ fn describe(rule: &Rule, finding: Finding) -> Problem {
 }
 
 fn longer_wait_hint(rule: &Rule, wait_ms: u32) -> Problem {
-    let prefix = show_prefix(&rule.prefix);
+    let prefix = name_of(rule);
 
     Problem {
         what: format!("loads of '{prefix}' take longer than clients wait by default, so several clients load one key"),

@@ -34,6 +34,15 @@ const WRITES_WINDOW_S: u32 = 2;
 /// A key, and how many ms ago it got its deadline.
 type KeyAndAge = (ExpiringKey, u32);
 
+/// What a scan has found in one family.
+#[derive(Default)]
+struct ScannedFamily {
+    keys: Vec<KeyAndAge>,
+    has_exempt_names: bool,
+    has_markers: bool,
+    has_cached_values: bool,
+}
+
 /// What the settings and a key's name say about the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyPurpose {
@@ -58,9 +67,32 @@ fn is_hash_of_counters(entry: EntryRef<'_>, now_ms: u64) -> bool {
     is_small && entry.value().as_typed::<Hash>().is_ok_and(|hash| has_only_integers(&hash))
 }
 
+/// Whether a value says no more than that its key exists.
+fn is_flag(entry: EntryRef<'_>) -> bool {
+    const LEN_MAX: usize = 16;
+    // The last two are PHP's serialised `true` and 1.
+    const WORDS: [&str; 14] = [
+        "true", "false", "yes", "no", "on", "ok", "used", "seen", "revoked", "banned", "blocked", "locked", "b:1;",
+        "i:1;",
+    ];
+
+    let Some(string) = entry.value().as_string().filter(|string| string.len() <= LEN_MAX) else { return false };
+    let bytes = string.joined();
+    let unquoted = bytes.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(&bytes[..]);
+    unquoted.len() <= 1 || WORDS.iter().any(|word| unquoted.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Whether a value looks like that of a marker or a counter.
+fn looks_like_marker(entry: EntryRef<'_>, now_ms: u64) -> bool {
+    !may_be_cached_value(entry) || is_flag(entry) || is_hash_of_counters(entry, now_ms)
+}
+
 impl Store {
     /// The coming expirations of the cached values that this node owns, by family. `purpose_of` gets a database and a
     /// key. The caller must not hold any shard.
+    ///
+    /// A family of nothing but integers or flags may yet be one of cached values. If names or a mix of values speak
+    /// against that, its exempt keys are also reported as a family below it, such as `user:*` below `user:`.
     pub fn expirations(
         &self,
         rules: &Rules,
@@ -73,21 +105,21 @@ impl Store {
 
         let mut freshness_reader = FreshnessReader::new();
         let age_ms = |at_ms: u32| u32::try_from((now_ms as u32).wrapping_sub(at_ms).cast_signed()).unwrap_or(0);
-        let mut families = BTreeMap::<u8, (Vec<KeyAndAge>, bool)>::new();
+        let mut families = BTreeMap::<u8, ScannedFamily>::new();
         self.scan_sampled_keys(&mut |db, hash, entry| {
             let Some(deadline_ms) = entry.deadline_ms().filter(|_| may_end_early(entry)) else { return };
-            let is_exempt = match purpose_of(db, entry.key()) {
-                KeyPurpose::Exempt => true,
-                KeyPurpose::Cached => false,
-                KeyPurpose::Unknown => !may_be_cached_value(entry) || is_hash_of_counters(entry, now_ms),
-            };
+            let purpose = purpose_of(db, entry.key());
+            let is_marker = purpose == KeyPurpose::Unknown && looks_like_marker(entry, now_ms);
+            let is_exempt = purpose == KeyPurpose::Exempt || is_marker;
 
             let miniatures = &self.sampler.state.lock().miniatures;
             let Some(key) = miniatures.find(KeyId::new(hash, db)).and_then(|at| miniatures.stored_key(at)) else {
                 return;
             };
-            let (keys, has_exempt_keys) = families.entry(key.family).or_default();
-            *has_exempt_keys |= is_exempt;
+            let scanned = families.entry(key.family).or_default();
+            scanned.has_exempt_names |= purpose == KeyPurpose::Exempt;
+            scanned.has_markers |= is_marker;
+            scanned.has_cached_values |= !is_exempt;
 
             let freshness = freshness_reader.read(entry, key.family);
             let expiry_ms = freshness.map_or(deadline_ms, |fresh| fresh.until_ms.min(deadline_ms));
@@ -106,17 +138,28 @@ impl Store {
                 idle_ms,
                 can_load_early: can_load_early && freshness.is_none(),
             };
-            keys.push((expiring, written_ms));
+            scanned.keys.push((expiring, written_ms));
         });
 
         let weight = self.sampler.keys_per_sampled_key().round() as u32;
-        let report = |(family, (keys, has_exempt_keys)): (u8, (Vec<KeyAndAge>, bool))| {
+        let report = |(family, scanned): (u8, ScannedFamily)| {
+            let ScannedFamily { keys, has_exempt_names, has_markers, has_cached_values } = scanned;
+            let has_exempt_keys = has_exempt_names || has_markers;
+            let is_mixed = has_exempt_names || has_markers && has_cached_values;
+
             // Look at the family as of its last read, so that a pause of its clients changes nothing.
             let pause_ms = keys.iter().filter_map(|(key, _)| key.idle_ms).min().filter(|ms| *ms < FAMILY_IDLE_MS_MAX);
             let writes = keys.iter().filter(|(_, ms)| *ms < pause_ms.unwrap_or(0) + WRITES_WINDOW_S * 1000).count();
             let keys = keys.iter().map(|(key, _)| *key).filter(|key| key.due_ms > now_ms);
             let prefix = self.sampler.state.lock().families.prefix(family).to_owned();
-            Expirations {
+
+            let exempt_part = is_mixed.then(|| Expirations {
+                prefix: format!("{prefix}*"),
+                weight,
+                has_exempt_keys,
+                ..Expirations::default()
+            });
+            let whole = Expirations {
                 has_load_limit: rules
                     .protecting_rule(0, prefix.as_bytes())
                     .is_some_and(|rule| rule.options.loads_max > 0),
@@ -127,8 +170,9 @@ impl Store {
                 keys: keys
                     .map(|key| ExpiringKey { idle_ms: key.idle_ms.zip(pause_ms).map(|(ms, pause)| ms - pause), ..key })
                     .collect(),
-            }
+            };
+            std::iter::once(whole).chain(exempt_part)
         };
-        families.into_iter().map(report).collect()
+        families.into_iter().flat_map(report).collect()
     }
 }
