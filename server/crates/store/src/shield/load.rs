@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn state_has_36_bytes() {
+    fn state_has_40_bytes() {
         assert_eq!(size_of::<LoadRecord>(), 40);
     }
 
