@@ -122,6 +122,11 @@ class Origin(contextlib.ExitStack):
         finish(self.next_load(), value)
         return read.result()
 
+    def store_stale_value(self, instance):
+        self.load(instance, "stale")
+        call("PEXPIRE", self.cache_key, 1)
+        wait_for("the value is stale", lambda: call("PEXPIRETIME", self.cache_key) + 1 < time.time() * 1000)
+
     def read_and_wait_for_poll(self, instance):
         """Returns a read that has found the key missing. No other read may be polling."""
         before = count_fetches()
@@ -210,15 +215,34 @@ class Loads(Case):
 
     def test_stale_value_is_served_if_its_load_throws(self):
         for instance, origin in self.each_mode():
-            origin.load(instance, "stale")
-            call("PEXPIRE", origin.cache_key, 1)
-            wait_for("the value is stale", lambda: call("PEXPIRETIME", origin.cache_key) + 1 < time.time() * 1000)
-
+            origin.store_stale_value(instance)
             self.assertEqual(origin.load(instance, "throw"), "stale")
             self.assertEqual(origin.read(instance).result(), "stale")
 
+    def test_nested_call_does_not_wait_and_null_ttl_means_none(self):
+        for instance, origin in self.each_mode():
+            read = origin.pool.submit(instance.get, "/probes/nested", key=origin.key)
+            self.assertEqual(read.result(TAKE_OVER_S), "inner")
+            self.assertEqual(call("TTL", origin.cache_key), -1)
+
 
 class Evictions(Case):
+    def test_calls_on_an_event_loop_return_and_keep_their_order(self):
+        for instance, origin in self.each_mode():
+            for action, value in [("get", "a"), ("evict", "missing"), ("clear", "missing")]:
+                self.assertEqual(instance.get("/probes/event-loop", key=origin.key, action=action), value)
+
+    def test_evicted_value_is_not_served_if_its_load_throws(self):
+        for instance, origin in self.each_mode():
+            origin.store_stale_value(instance)
+            read = origin.read(instance)
+            load = origin.next_load()
+            instance.get("/probes/evict", key=origin.key)
+
+            finish(load, "throw")
+            self.assertEqual(read.result(), FAILURE)
+            self.assertEqual(origin.load(instance, "new"), "new")
+
     def test_put_and_evict_are_done_when_they_return(self):
         for instance, origin in self.each_mode():
             instance.get("/probes/put", key=origin.key, value="a")

@@ -1,6 +1,7 @@
 package shop;
 
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
+import static java.util.concurrent.TimeUnit.SECONDS;
 
 import io.lettuce.core.LettuceFutures;
 import io.lettuce.core.RedisClient;
@@ -17,16 +18,25 @@ import io.lettuce.core.protocol.AsyncCommand;
 import io.lettuce.core.protocol.Command;
 import io.lettuce.core.protocol.CommandArgs;
 import io.lettuce.core.protocol.ProtocolKeyword;
+import io.netty.util.concurrent.DefaultThreadFactory;
+import io.netty.util.concurrent.FastThreadLocalThread;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Executor;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeoutException;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -60,9 +70,16 @@ public final class RondacheCache extends RedisCache {
     /** How long a read waits while Lettuce reconnects. Every read takes this long if the cache is down. */
     private static final Duration RECONNECT_TIMEOUT = Duration.ofMillis(500);
     private static final Duration INVALIDATE_TIMEOUT = Duration.ofMinutes(5);
+    private static final int MAX_QUEUED_WRITES = 10_000;
 
     private final LettuceConnectionFactory factory;
     private final Map<String, FutureTask<byte[]>> runningLoads = new ConcurrentHashMap<>();
+    private final ThreadLocal<Set<String>> keysBeingRead = ThreadLocal.withInitial(HashSet::new);
+
+    private final Executor writeQueue = new ThreadPoolExecutor(
+            0, 1, 1, SECONDS, new LinkedBlockingQueue<>(MAX_QUEUED_WRITES), new DefaultThreadFactory("cache-writer"));
+    /** Completes when the writes that are now in the queue are done, or overdue. */
+    private volatile CompletableFuture<?> queuedWrites = CompletableFuture.completedFuture(null);
 
     /** Returns a manager whose caches have the {@code defaults}, unless they are configured {@code byName}. */
     public static RedisCacheManager manager(
@@ -90,14 +107,34 @@ public final class RondacheCache extends RedisCache {
     // Reads
 
     @Override
+    public CompletableFuture<ValueWrapper> retrieve(Object key) {
+        return queuedWrites.thenCompose(unused -> super.retrieve(key));
+    }
+
+    @Override
+    protected Object lookup(Object key) {
+        return awaitTurnToRead() ? super.lookup(key) : null;
+    }
+
+    @Override
     @SuppressWarnings("unchecked")
     public <T> T get(Object key, Callable<T> loader) {
+        String name = createCacheKey(key);
+        // A nested call would wait for the lease of its own thread.
+        boolean isNested = keysBeingRead.get().contains(name);
+        if (isNested || !awaitTurnToRead()) {
+            return loadCacheValue(key, loader);
+        }
+
+        keysBeingRead.get().add(name);
         try {
             byte[] value = fetchOrLoad(key, loader);
             return value != null ? (T) decode(value) : null;
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
             throw new ValueRetrievalException(key, loader, e);
+        } finally {
+            keysBeingRead.get().remove(name);
         }
     }
 
@@ -134,14 +171,17 @@ public final class RondacheCache extends RedisCache {
             fill(key, fetched.token(), value);
             return value;
         } catch (RuntimeException e) {
-            if (e instanceof ValueRetrievalException && fetched.value() != null) {
+            // The previous value may have been evicted during the load.
+            boolean mayFallBack = e instanceof ValueRetrievalException && fetched.value() != null;
+            var current = mayFallBack ? fetchAgain(key, fetched) : fetched;
+            if (mayFallBack && current.value() != null) {
                 // The lease is kept, so that the database is left alone until the lease expires.
                 LOG.warn("Cache '{}' serves the previous value, because a load has failed", getName(), e);
-                return fetched.value();
+                return current.value();
             }
 
             // After one failure, one waiting caller tries again. After a second, all do: they must not fail in turn.
-            release(key, fetched.token(), hasWaited ? Successor.EVERY_CALLER : Successor.ONE_CALLER);
+            release(key, current.token(), hasWaited ? Successor.EVERY_CALLER : Successor.ONE_CALLER);
             throw e;
         }
     }
@@ -183,11 +223,12 @@ public final class RondacheCache extends RedisCache {
         runningLoads.remove(name, earlier);
     }
 
-    // Writes. Each waits for its reply. Those of Spring Data Redis 4 do not, so a later command could overtake them.
+    // Writes. Those of Spring Data Redis 4 do not wait for their replies, so a later command could overtake them.
 
     @Override
     public void put(Object key, Object value) {
-        send(Verb.SET, withTtl(args(key).addValue(encode(value)), key, value));
+        var args = withTtl(args(key).addValue(encode(value)), key, value);
+        write(() -> !send(Verb.SET, args).isEmpty());
     }
 
     @Override
@@ -198,7 +239,8 @@ public final class RondacheCache extends RedisCache {
     @Override
     public boolean evictIfPresent(Object key) {
         // Unlike DEL, this waits for a replica even if the key has no rule.
-        return (long) send(Verb.RELEASE, args(key).add("ALL")).get(0) > 0;
+        var args = args(key).add("ALL");
+        return write(() -> (long) send(Verb.RELEASE, args).get(0) > 0);
     }
 
     @Override
@@ -209,7 +251,10 @@ public final class RondacheCache extends RedisCache {
     @Override
     public boolean invalidate() {
         byte[] prefix = keyBytes("");
+        return write(() -> invalidatePrefix(prefix));
+    }
 
+    private boolean invalidatePrefix(byte[] prefix) {
         // INVALIDATE takes seconds in a large cache, so it must not occupy the connection of the reads.
         try (var connection = openConnection()) {
             connection.setTimeout(INVALIDATE_TIMEOUT);
@@ -217,6 +262,43 @@ public final class RondacheCache extends RedisCache {
         } catch (RedisException e) {
             throw new RedisSystemException(e.getMessage(), e);
         }
+    }
+
+    // Event loops. Spring calls the cache on one if a method returns a Mono or a CompletableFuture.
+    // Such a thread must never wait for a reply, because it may be the one that has to read it.
+
+    private static boolean isOnEventLoop() {
+        return Thread.currentThread() instanceof FastThreadLocalThread;
+    }
+
+    /** Returns false if this thread must not wait, and so cannot read. */
+    private boolean awaitTurnToRead() {
+        if (isOnEventLoop()) {
+            LOG.warn("Cache '{}' is bypassed: a blocking method was called on an event loop", getName());
+            return false;
+        }
+
+        queuedWrites.join();
+        return true;
+    }
+
+    /** Returns whether the command is known to have changed the cache. */
+    private boolean write(BooleanSupplier command) {
+        if (isOnEventLoop()) {
+            enqueue(command::getAsBoolean);
+            return false;
+        }
+
+        queuedWrites.join();
+        return command.getAsBoolean();
+    }
+
+    private synchronized void enqueue(Runnable command) {
+        var done = CompletableFuture.runAsync(command, writeQueue).exceptionally(e -> {
+            LOG.error("A write to cache '{}' has failed", getName(), e);
+            return null;
+        });
+        queuedWrites = done.copy().completeOnTimeout(null, factory.getTimeout(), MILLISECONDS);
     }
 
     // The commands of a load
@@ -237,6 +319,16 @@ public final class RondacheCache extends RedisCache {
             return call(connection, timeout, Verb.FETCH, args(key).add("WAIT").add(0));
         });
         return new Fetched((byte[]) reply.get(0), (byte[]) reply.get(1), (long) reply.get(2));
+    }
+
+    /** Returns the current value with the caller's latest token, or the earlier reply if the cache is down. */
+    private Fetched fetchAgain(Object key, Fetched earlier) {
+        try {
+            var current = fetch(key);
+            return current.token() != null ? current : new Fetched(current.value(), earlier.token(), current.millis());
+        } catch (DataAccessException e) {
+            return earlier;
+        }
     }
 
     /** Lets another instance take over at once if this one dies. Each load repeats it, because a reconnect undoes it. */
@@ -290,8 +382,8 @@ public final class RondacheCache extends RedisCache {
     }
 
     private CommandArgs<byte[], byte[]> withTtl(CommandArgs<byte[], byte[]> args, Object key, Object value) {
-        long ttlMs = getCacheConfiguration().getTtlFunction().getTimeToLive(key, value).toMillis();
-        return ttlMs > 0 ? args.add("PX").add(ttlMs) : args;
+        Duration ttl = getCacheConfiguration().getTtlFunction().getTimeToLive(key, value);
+        return ttl != null && ttl.toMillis() > 0 ? args.add("PX").add(ttl.toMillis()) : args;
     }
 
     // Lettuce. Spring's own `execute` cannot read the reply to FETCH.

@@ -4,11 +4,16 @@ import java.io.IOException;
 import java.net.Socket;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import org.springframework.cache.Cache;
 import org.springframework.cache.annotation.CacheEvict;
 import org.springframework.cache.annotation.CachePut;
 import org.springframework.cache.annotation.Cacheable;
 import org.springframework.context.annotation.Bean;
 import org.springframework.data.annotation.Id;
+import org.springframework.data.redis.cache.RedisCacheConfiguration;
+import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 import org.springframework.data.redis.core.RedisHash;
 import org.springframework.data.redis.core.index.Indexed;
 import org.springframework.data.redis.repository.configuration.EnableRedisRepositories;
@@ -32,9 +37,13 @@ public class Probes {
     }
 
     private final People people;
+    private final Cache cacheWithoutTtl;
 
-    Probes(People people) {
+    Probes(People people, LettuceConnectionFactory factory) {
         this.people = people;
+
+        var config = RedisCacheConfiguration.defaultCacheConfig().entryTtl((key, value) -> null);
+        cacheWithoutTtl = RondacheCache.manager(factory, config, Map.of()).getCache("probes");
     }
 
     /** With bcrypt, logins would take most of the tests' CPU time. */
@@ -70,6 +79,27 @@ public class Probes {
     @GetMapping("/probes/clear")
     @CacheEvict(cacheNames = "probes", allEntries = true)
     public void clear() {}
+
+    @GetMapping("/probes/nested")
+    public String nested(String key) {
+        return cacheWithoutTtl.get(key, () -> cacheWithoutTtl.get(key, () -> "inner"));
+    }
+
+    /** Uses the cache on the event loop that has read a reply, as Spring does for a Mono. Returns the next read. */
+    @GetMapping("/probes/event-loop")
+    public CompletableFuture<String> onEventLoop(String key, String action) {
+        return cacheWithoutTtl.retrieve(key)
+                .thenCompose(unused -> {
+                    cacheWithoutTtl.put(key, "a");
+                    switch (action) {
+                        case "evict" -> cacheWithoutTtl.evict(key);
+                        case "clear" -> cacheWithoutTtl.clear();
+                        default -> cacheWithoutTtl.get(key, () -> "b");
+                    }
+                    return cacheWithoutTtl.retrieve(key);
+                })
+                .thenApply(cached -> cached instanceof Cache.ValueWrapper hit ? (String) hit.get() : "missing");
+    }
 
     @GetMapping("/probes/people")
     public List<String> findPeople() {
