@@ -67,6 +67,16 @@ func (e entry) loadAndFill(ctx context.Context, token string, cached rueidis.Red
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
 
+	if err != nil && !errors.Is(err, ErrAbsent) && !cached.IsNil() {
+		// The previous value may have been deleted during the load.
+		if reply, err := e.send(ctx, "FETCH", "WAIT", "0").ToArray(); err == nil {
+			cached = reply[0]
+			if newToken, err := reply[1].ToString(); err == nil {
+				token = newToken
+			}
+		}
+	}
+
 	switch {
 	case err == nil:
 		stored := e.send(ctx, "FILL", token, value, "PX", fmt.Sprint(e.ttl.Milliseconds()))

@@ -1,4 +1,5 @@
 // Follows docs/shield/recipe.js. Prints the loads and the distinct results of a hundred callers, for each event.
+const { equal } = require("node:assert/strict");
 const client = new (require("ioredis"))(Number(process.env.PORT));
 
 async function rush(key, value) {
@@ -16,11 +17,24 @@ async function rush(key, value) {
 // Leaves a load unfinished, as a process that dies. Its lease must end long before LEASE.
 async function dieWhileLoading(key) {
   const dying = client.duplicate();
-  await new Promise((hasBegun) => fetchOrLoad(dying, key, 300, () => new Promise(hasBegun)));
+  await new Promise((hasBegun) => remember(dying, key, 300, () => new Promise(hasBegun)));
   dying.disconnect();
 }
 
+// A load that is under way serves neither another database, nor a call that comes after a DEL.
+async function checkLoadIsNotJoined(key) {
+  await new Promise((hasBegun) => remember(client, key, 300, () => new Promise(hasBegun)));
+
+  const other = client.duplicate({ db: 1 });
+  equal(await remember(other, key, 300, async () => "other"), "other");
+  other.disconnect();
+
+  await client.del(key);
+  equal(await remember(client, key, 300, async () => "new"), "new");
+}
+
 (async () => {
+  await checkLoadIsNotJoined("unruled");
   await dieWhileLoading("page:1");
   await rush("page:1", "a");
   await client.pexpire("page:1", 1);

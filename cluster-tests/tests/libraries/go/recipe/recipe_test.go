@@ -95,6 +95,24 @@ func TestValueIsLoadedOnceAndServedStaleWhileTheOriginIsDown(t *testing.T) {
 	expect(t, rush(t, key, outcome{err: errDown}), outcome{value: "a"}, callers)
 }
 
+func TestDeletedValueIsNotServedIfItsLoadFails(t *testing.T) {
+	key := newKey()
+	rush(t, key, outcome{value: "a"})
+
+	redis := connect(t)
+	redis.Do(t.Context(), redis.B().Pexpire().Key(key).Milliseconds(1).Build())
+	<-time.After(2 * time.Millisecond)
+
+	value, err := Remember(t.Context(), redis, key, time.Minute, func(ctx context.Context) (string, error) {
+		redis.Do(ctx, redis.B().Del().Key(key).Build())
+		return "", errDown
+	})
+	if err != errDown {
+		t.Errorf("got %q and %v", value, err)
+	}
+	expect(t, rush(t, key, outcome{value: "b"}), outcome{value: "b"}, callers)
+}
+
 func TestAbsenceIsCached(t *testing.T) {
 	expect(t, rush(t, newKey(), outcome{err: ErrAbsent}), outcome{err: ErrAbsent}, callers)
 }
