@@ -354,7 +354,7 @@ mod tests {
         let new_request = NewRequest {
             slot: NO_SLOT,
             target: Target::Owner,
-            request_options: RequestOptions::default(),
+            request_options: RequestOptions { is_unit: true, ..RequestOptions::default() },
             is_write: true,
             is_blocking: false,
             is_silent: false,
