@@ -26,7 +26,7 @@ mod tests;
 mod window;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
@@ -70,6 +70,9 @@ pub struct Replication {
     inbound: Mutex<InboundStreams>,
     /// The queue of slots to copy to new replicas. At most one per slot and peer.
     fills: Mutex<VecDeque<(u16, Identity)>>,
+    /// The full copies that the coordinator has ordered, and that have not begun. Each is also in `fills`, whose other
+    /// entries only continue a copy. An entry changes only while its slot's shard is locked.
+    ordered_fills: Mutex<BTreeSet<(u16, Identity)>>,
     fills_changed: Condvar,
     lags: Mutex<LagMonitor>,
     /// Streams that were closed or have overflowed, and whose replicas are still registered in the store.
@@ -114,6 +117,7 @@ impl Replication {
             events,
             inbound: Mutex::default(),
             fills: Mutex::default(),
+            ordered_fills: Mutex::default(),
             fills_changed: Condvar::new(),
             lags: Mutex::default(),
             losses: Mutex::default(),

@@ -218,31 +218,40 @@ impl Mover {
         Step::Sent
     }
 
-    /// Takes the next slot and its target node from the queue, and starts the copy if it is new. Reports copies that
-    /// cannot be started as lost.
+    /// Takes the next slot and its target node from the queue, and starts the copy if it is new.
     fn start_next_slot_copy(&self, now_ms: u64) -> Option<(u16, Identity)> {
-        loop {
-            let (slot, to) = self.pop_slot_copy()?;
-            let outgoing = self.replication.get_or_open_stream(to, slot);
-            let began =
-                self.replication.node.store.with_slot_control(slot, |control| control.begin_fill(&outgoing, now_ms));
-            match began {
-                Some(true) => {
-                    self.replication.stats.add(ReplicationCount::CopiesBegun, 1);
-                    self.start_copies_of_same_shard(slot, to, now_ms);
-                    return Some((slot, to));
-                }
-                // The copy was started earlier, and was put back into the queue.
-                Some(false) => return Some((slot, to)),
-                None => self.replication.report_unstarted_replica(slot, to),
-            }
+        let (slot, to) = self.pop_slot_copy()?;
+        if self.start_if_ordered(slot, to, now_ms) {
+            self.start_copies_of_same_shard(slot, to, now_ms);
         }
+        Some((slot, to))
+    }
+
+    /// Starts a full copy if the coordinator has ordered one, and returns whether it did. Reports a copy that cannot be
+    /// started as lost.
+    ///
+    /// The queue may also name a copy that has since been cancelled or completed. To start that one again would empty a
+    /// replica which the coordinator takes to be in sync.
+    fn start_if_ordered(&self, slot: u16, to: Identity, now_ms: u64) -> bool {
+        let Replication { node, ordered_fills, stats, .. } = &*self.replication;
+        let outgoing = self.replication.get_or_open_stream(to, slot);
+
+        let began = node.store.with_slot_control(slot, |control| {
+            let is_ordered = ordered_fills.lock().remove(&(slot, to));
+            if is_ordered { control.begin_fill(&outgoing, now_ms) } else { Some(false) }
+        });
+
+        match began {
+            Some(is_new) => stats.add(ReplicationCount::CopiesBegun, is_new.into()),
+            None => self.replication.report_unstarted_replica(slot, to),
+        }
+        began == Some(true)
     }
 
     /// Also starts the queued copies of this shard's other slots to the same node, so that their keys are sent
     /// together. A slot whose writes wait for a replica is copied alone, to finish sooner.
     fn start_copies_of_same_shard(&self, slot: u16, to: Identity, now_ms: u64) {
-        let Replication { node, fills, stats, .. } = &*self.replication;
+        let Replication { node, fills, .. } = &*self.replication;
         if node.cluster.awaited.contains(slot) {
             return;
         }
@@ -250,13 +259,7 @@ impl Mover {
         let is_sibling = |(other, of): &(u16, Identity)| usize::from(other ^ slot) % SHARDS == 0 && *of == to;
         let siblings: Vec<_> = fills.lock().iter().copied().filter(is_sibling).collect();
         for (other, _) in siblings {
-            let outgoing = self.replication.get_or_open_stream(to, other);
-            // The coordinator may have cancelled this copy meanwhile. It cancels under the shard's lock, so check the
-            // queue again under that lock.
-            let is_new = node.store.with_slot_control(other, |control| {
-                fills.lock().contains(&(other, to)) && control.begin_fill(&outgoing, now_ms) == Some(true)
-            });
-            stats.add(ReplicationCount::CopiesBegun, is_new.into());
+            self.start_if_ordered(other, to, now_ms);
         }
     }
 
@@ -322,7 +325,13 @@ fn sleep_time_after_work(worked: Duration, commands_per_s: u64) -> Duration {
 }
 
 impl Replication {
-    /// Queues a copy of the slot to the node `to`, unless it is already queued.
+    /// Queues a full copy of the slot to the node `to`. The caller has locked the slot's shard.
+    pub(super) fn order_slot_copy(&self, slot: u16, to: Identity) {
+        self.ordered_fills.lock().insert((slot, to));
+        self.enqueue_slot_copy(slot, to);
+    }
+
+    /// Gives the copy of the slot to the node `to` a turn, unless it is already queued.
     pub(super) fn enqueue_slot_copy(&self, slot: u16, to: Identity) {
         let mut fills = self.fills.lock();
         if !fills.contains(&(slot, to)) {
@@ -333,6 +342,7 @@ impl Replication {
 
     /// Removes the queued copy of the slot to the node `to`.
     pub(super) fn cancel_queued_slot_copy(&self, slot: u16, to: &Identity) {
+        self.ordered_fills.lock().remove(&(slot, *to));
         self.fills.lock().retain(|(of, node)| *of != slot || node != to);
     }
 

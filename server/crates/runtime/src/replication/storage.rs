@@ -153,7 +153,7 @@ impl NodeStorage {
                         control.discard_data();
                         cluster.routing.clear_is_replica(slot);
                     }
-                    Order::Fill(to) => replication.enqueue_slot_copy(slot, *to),
+                    Order::Fill(to) => replication.order_slot_copy(slot, *to),
                     Order::Merge(theirs) => {
                         let deleted = control.merge_peer_changes(theirs, now_ms, clock::boot_ms());
                         replication.stats.add(ReplicationCount::OutdatedKeys, deleted as u64);

@@ -117,6 +117,23 @@ fn late_effects_of_former_owner_do_not_harm_replica_of_new_owner() {
 }
 
 #[test]
+fn leftover_turn_of_a_completed_copy_does_not_empty_the_replica() {
+    let mut world = World::new(2, 1);
+    world.assign_slot_to_first_node(slot());
+    world.0[0].run(&format!("SET {KEY} 1"));
+    world.replicate(slot(), 0, 1);
+    world.0[0].drain_events();
+
+    let replica = world.id(1);
+    world.0[0].replication.enqueue_slot_copy(slot(), replica);
+    world.0[0].finish_slot_copies();
+    world.deliver_all_frames();
+
+    assert_eq!(world.0[0].drain_events(), []);
+    world.assert_same(slot(), 0, 1, "after the leftover turn");
+}
+
+#[test]
 fn a_gap_is_refused() {
     let mut world = world_with_replica();
     // Sets the replica's position back, so that the next effect comes after a gap.
