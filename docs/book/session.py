@@ -17,7 +17,7 @@ from pages import ROOT, blocks, commands, is_for_developers
 from tools import PROGRAM, run
 
 PATIENCE_S = 60
-STARTS_NODE = re.compile(r"rondache($| --| demo| \S+\.conf)")
+STARTS_NODE = re.compile(r"rondache($| --(?!escaped)| demo| \S+\.conf)")
 NEEDS_NODE = re.compile(r"\bredis-cli |\bcurl |\brondache (?!secret|check|completions|-)")
 
 

@@ -34,7 +34,11 @@ def mistakes_of_cargo(words):
     manifests = {folder: (folder / "Cargo.toml").read_text() for folder in members}
     if action == "fuzz":
         yield from [word for word in words[-1:] if not (ROOT / f"server/fuzz/fuzz_targets/{word}.rs").exists()]
-    if action in ("fuzz", "install"):
+    if action == "add":
+        name, _, version = words[0].partition("@")
+        if f'name = "{name}"\nversion = "{version}' not in (ROOT / "Cargo.lock").read_text():
+            yield words[0]
+    if action in ("add", "fuzz", "install"):
         return
     if packages := [name for flag, name in zip(words, words[1:]) if flag in ("-p", "--package")]:
         manifests = {folder: text for folder, text in manifests.items() if tomllib.loads(text)["package"]["name"] in packages}
