@@ -326,8 +326,8 @@ impl<'e> EntryNode<'e> {
     /// Executes consecutive requests of `remote` on this node, as one batch, until the replies have `full_at` bytes.
     /// Returns `false` if it has stopped early. Later requests must not run then, or they would overtake the rest.
     fn run_local_batch(&mut self, remote: &mut RemoteBatch, indexes: &[usize], full_at: usize, now: Instant) -> bool {
-        let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return false };
-        let (Some(first), Some(last)) = (remote.items.get(*first), remote.items.get(*last)) else { return false };
+        let Some(first) = indexes.first().and_then(|index| remote.items.get(*index)) else { return false };
+        let Some(last) = indexes.last().and_then(|index| remote.items.get(*index)) else { return false };
         let node = self.node;
         let own = &mut *self.session;
         let worker = &mut *self.worker;
