@@ -1,4 +1,4 @@
-//! What a node knows of the Rust client's tables. Only its statistics and its forecast depend on this.
+//! The conventions by which a node recognises the Rust client's tables. Only its statistics and forecast use them.
 
 /// GET, spelled so that a node counts no miss. Many callers of a table may miss a key, but only the one with the token
 /// loads it. Command names ignore case, so all other servers and versions run an ordinary GET.

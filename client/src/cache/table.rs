@@ -160,7 +160,7 @@ where
     }
 
     /// Removes all keys of the table, as [`invalidate`](Self::invalidate) removes one. For the table `user` these are
-    /// all keys that begin with `user:`, whoever has stored them.
+    /// all keys that begin with `user:`, including those that other applications have stored.
     ///
     /// The nodes visit every key of the database, which takes seconds for each million. If you need this often, give
     /// all values a common [tag](super::TableBuilder::tags) instead.

@@ -36,7 +36,7 @@ pub(super) enum ClientKind {
     Getex,
     /// HGET
     Hash,
-    /// The steps of docs/shield/recipe.js, on shared connections
+    /// FETCH and FILL, on multiplexed connections
     Recipe,
     /// A table of the Rust client, in four processes
     Rust,

@@ -38,7 +38,7 @@ pub(crate) enum Release {
     Unstorable,
 }
 
-/// What an invalidation deletes.
+/// The keys that an invalidation deletes.
 #[derive(Clone)]
 pub(crate) enum Target {
     Key(Bytes),

@@ -66,7 +66,7 @@ struct Request {
     had_ended: bool,
 }
 
-/// What the clients know of their sessions.
+/// The expected state of the sessions, according to the clients' requests and replies.
 #[derive(Default)]
 pub(in crate::clusters) struct Sessions {
     pub(in crate::clusters) sends_flushes: bool,

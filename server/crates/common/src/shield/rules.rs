@@ -150,7 +150,7 @@ impl Rule {
             .then(|| slow_ms.saturating_mul(2).min(LEASE_MS_MAX).next_multiple_of(AUTO_WAIT_MS))
     }
 
-    /// What was recently wrong between the rule and its clients, unless a change of its options has ended that.
+    /// Returns the rule's recent findings, except those that a change of its options has fixed.
     pub fn findings(&self, now_ms: u64) -> impl Iterator<Item = Finding> {
         self.tally.symptoms.findings(now_ms).filter(move |finding| match finding {
             Finding::ClientsCannotWait => true,

@@ -31,7 +31,7 @@ const STALE_READS_MIN: u32 = 10;
 /// A longer pause ends a series of stale reads.
 const STALE_READ_GAP_MS_MAX: u64 = 10_000;
 
-/// What is wrong between a rule and its clients.
+/// A way in which a rule does not suit its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Missing keys have stampedes, because other requests queue behind their reads.

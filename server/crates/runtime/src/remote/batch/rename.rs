@@ -94,7 +94,7 @@ impl StepResult {
     }
 }
 
-/// What follows a step.
+/// The next step, or else the client's reply.
 enum Next {
     Step(Step),
     Reply(Vec<u8>),
