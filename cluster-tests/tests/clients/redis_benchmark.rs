@@ -21,7 +21,7 @@ fn run(port: u16, options: &[&str], expected: &[&str]) {
 #[test]
 fn it_runs_its_tests_through_any_node_as_with_a_single_server() {
     let cluster = shared::lock_empty_cluster();
-    let tests = "ping,set,get,incr,lpush,lpop,sadd,hset,spop,zadd,zpopmin,lrange,mset";
+    let tests = "ping,set,get,incr,lpush,rpush,lpop,rpop,sadd,hset,spop,zadd,zpopmin,lrange,mset";
     for node in &cluster.nodes {
         run(node.port(), &["-t", tests], &["PING_INLINE", "SET", "ZPOPMIN", "LRANGE_300", "MSET"]);
         run(node.port(), &["-t", "set,get,mset", "-P", "16", "-r", "1000"], &["SET", "GET", "MSET"]);

@@ -1,6 +1,5 @@
-//! Unmodified clients with a node that is alone.
+//! Unmodified clients with a node that is alone. These are the cases that the tests with three nodes do not have.
 
-mod redis_benchmark;
 mod redis_cli;
 mod redis_py;
 mod redis_rs;

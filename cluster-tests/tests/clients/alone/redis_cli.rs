@@ -1,4 +1,4 @@
-//! redis-cli in its common modes.
+//! redis-cli in the modes that do not depend on a cluster.
 
 use std::{
     io::{BufRead, BufReader},
@@ -64,26 +64,6 @@ fn exit_code_reports_an_error_on_request() {
 }
 
 #[test]
-fn it_scans_for_a_pattern() {
-    let Some(cli) = RedisCli::start() else { return };
-    cli.fill_with_basic_types();
-    assert_eq!(cli.output(&["--scan", "--pattern", "list:*"], b""), "list:1\n");
-    assert_eq!(cli.output(&["--scan"], b"").lines().count(), 5);
-}
-
-#[test]
-fn bigkeys_finds_the_biggest_key_of_each_type() {
-    let Some(cli) = RedisCli::start() else { return };
-    cli.fill_with_basic_types();
-    let big = cli.output(&["--bigkeys"], b"");
-    for found in ["Biggest   list found '\"list:1\"' has 3 items", "Biggest   hash found '\"hash:1\"' has 1 fields"] {
-        assert!(big.contains(found), "no {found:?} in {big}");
-    }
-    let costly = cli.output(&["--memkeys"], b"");
-    assert!(costly.contains("Biggest string found '\"string:1\"' has "), "{costly}");
-}
-
-#[test]
 fn stat_mode_prints_statistics() {
     let Some(cli) = RedisCli::start() else { return };
     cli.fill_with_basic_types();
@@ -93,21 +73,6 @@ fn stat_mode_prints_statistics() {
     child.kill().and_then(|()| child.wait()).expect("it runs until it is killed");
     assert!(lines[1].starts_with("keys       mem      clients"), "{lines:?}");
     assert_eq!(lines[2].split_whitespace().next(), Some("5"), "{lines:?}");
-}
-
-#[test]
-fn pipe_mode_works() {
-    let Some(cli) = RedisCli::start() else { return };
-    let mut commands = Vec::new();
-    for number in 0..20_000 {
-        let key = format!("key:{number}");
-        let value = "v".repeat(number % 100);
-        let set = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${}\r\n{value}\r\n", key.len(), value.len());
-        commands.extend_from_slice(set.as_bytes());
-    }
-    let report = cli.output(&["--pipe"], &commands);
-    assert!(report.contains("errors: 0, replies: 20000"), "{report}");
-    assert_eq!(cli.output(&["DBSIZE"], b""), "20000\n");
 }
 
 #[test]
@@ -154,16 +119,4 @@ fn it_follows_the_cluster_on_either_port() {
         assert_eq!(cli.output(&["-c", "-p", &port, "SET", "k", "v"], b""), "OK\n");
         assert_eq!(cli.output(&["-c", "-p", &port, "GET", "k"], b""), "v\n");
     }
-}
-
-#[test]
-fn cluster_check_succeeds() {
-    let Some(cli) = RedisCli::start() else { return };
-    cli.fill_with_basic_types();
-    let mut command = Command::new(&cli.program);
-    command.args(["--cluster", "check", &format!("127.0.0.1:{}", redirect_port(&cli))]);
-    let output = programs::run(&mut command, b"");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{text}");
-    assert!(text.contains("[OK] All 16384 slots covered") && text.contains("[OK] All nodes agree"), "{text}");
 }

@@ -46,28 +46,6 @@ class RedisPy(unittest.TestCase):
         raw.set(self.key(), blob)
         self.assertEqual(raw.get(self.key()), blob)
 
-    def test_a_pipeline_answers_in_order_and_tells_its_errors(self):
-        pipe = self.r.pipeline(transaction=False)
-        for number in range(1000):
-            pipe.set(self.key(str(number)), number)
-        pipe.get(self.key("999")).lpush(self.key("0"), "x")
-        replies = pipe.execute(raise_on_error=False)
-        self.assertEqual(replies[:1000], [True] * 1000)
-        self.assertEqual(replies[1000], "999")
-        self.assertIsInstance(replies[1001], redis.ResponseError)
-        self.assertIn("WRONGTYPE", str(replies[1001]))
-
-    def test_a_watched_key_that_changes_aborts_the_transaction(self):
-        key = self.key()
-        with self.r.pipeline() as pipe:
-            pipe.watch(key)
-            pipe.multi()
-            pipe.set(key, "mine")
-            self.r.set(key, "theirs")
-            with self.assertRaises(redis.WatchError):
-                pipe.execute()
-        self.assertEqual(self.r.get(key), "theirs")
-
     def test_the_transaction_helper_retries_until_nobody_interferes(self):
         key = self.key()
         self.r.set(key, 0)
@@ -88,51 +66,6 @@ class RedisPy(unittest.TestCase):
         for thread in threads:
             thread.join()
         self.assertEqual(self.r.get(key), "80")
-
-    def test_pubsub_delivers_to_channels_and_patterns(self):
-        subscriber = self.r.pubsub()
-        self.addCleanup(subscriber.close)
-        subscriber.subscribe(self.key("news"))
-        subscriber.psubscribe(self.key("p*"))
-        kinds = [subscriber.get_message(timeout=WAIT_S)["type"] for _ in range(2)]
-        self.assertEqual(kinds, ["subscribe", "psubscribe"])
-        self.assertEqual(self.r.publish(self.key("news"), "one"), 1)
-        self.assertEqual(self.r.publish(self.key("pattern"), "two"), 1)
-        first, second = (subscriber.get_message(timeout=WAIT_S) for _ in range(2))
-        self.assertEqual((first["type"], first["data"]), ("message", "one"))
-        self.assertEqual((second["type"], second["pattern"], second["data"]), ("pmessage", self.key("p*"), "two"))
-        subscriber.unsubscribe()
-        subscriber.punsubscribe()
-        kinds = [subscriber.get_message(timeout=WAIT_S)["type"] for _ in range(2)]
-        self.assertEqual(kinds, ["unsubscribe", "punsubscribe"])
-
-    def test_sharded_pubsub_delivers(self):
-        subscriber = self.r.pubsub()
-        self.addCleanup(subscriber.close)
-        subscriber.ssubscribe(self.key("shard"))
-        self.assertEqual(subscriber.get_message(timeout=WAIT_S)["type"], "ssubscribe")
-        self.assertEqual(self.r.execute_command("SPUBLISH", self.key("shard"), "hello"), 1)
-        self.assertEqual(subscriber.get_sharded_message(timeout=WAIT_S)["data"], "hello")
-
-    def test_a_blocking_pop_gets_what_another_client_pushes(self):
-        popped = []
-
-        def pop():
-            with client() as own:
-                popped.append(own.blpop([self.key("none"), self.key()], timeout=WAIT_S))
-
-        thread = threading.Thread(target=pop)
-        thread.start()
-        self.r.rpush(self.key(), "job")
-        thread.join()
-        self.assertEqual(list(popped[0]), [self.key(), "job"])
-        self.assertIsNone(self.r.blpop([self.key()], timeout=0.01))
-        self.assertIsNone(self.r.blmove(self.key(), self.key("to"), 0.01))
-
-    def test_scan_iter_visits_every_key_that_matches(self):
-        expected = {self.key(str(number)) for number in range(500)}
-        self.r.mset(dict.fromkeys(expected, ""))
-        self.assertEqual(set(self.r.scan_iter(match=self.key("*"), count=50, _type="string")), expected)
 
     def test_lists_do_what_lists_do(self):
         key = self.key()
@@ -193,15 +126,6 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(field.set("u8", "#0", 250).incrby("u8", "#0", 10).execute(), [0, 255])
         self.r.pfadd(self.key("log"), *range(100))
         self.assertAlmostEqual(self.r.pfcount(self.key("log")), 100, delta=3)
-
-    def test_a_lock_has_one_holder(self):
-        # Its release is a script, which the node does not run yet.
-        mine, other = self.r.lock(self.key(), timeout=100), client().lock(self.key(), timeout=100)
-        self.assertTrue(mine.acquire(blocking=False))
-        self.assertFalse(other.acquire(blocking=False))
-        self.assertTrue(mine.owned())
-        self.assertTrue(other.locked())
-        self.assertFalse(other.owned())
 
     def test_a_connection_pool_serves_many_threads(self):
         pool = redis.BlockingConnectionPool(
