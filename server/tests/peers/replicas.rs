@@ -182,7 +182,7 @@ fn node_that_lost_its_only_peer_refuses_writes_at_once() {
     formed.wait_until("the death is known", |formed| {
         let node = formed.nodes[0].node();
         node.cluster.awaited.achievable_replica_count() == 0
-            && node.store.with_slot_control(slot, |control| control.required_ack_positions().is_empty())
+            && node.store.with_slot_control(slot, |control| control.required_ack_positions(&[]).is_empty())
     });
 
     assert!(client.query_line(&format!("SET {key} 2")).starts_with("-NOREPLICAS "));

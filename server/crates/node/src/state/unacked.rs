@@ -127,7 +127,7 @@ impl UnackedWrite {
         for written in std::iter::once(&self.written).chain(&self.others) {
             let (replicas, is_held, is_handed_off) = node.store.with_slot_control(written.slot, |control| {
                 let is_held = control.owns_and_contains_write(written.at);
-                let replicas = if is_held { control.required_ack_positions() } else { Vec::new() };
+                let replicas = if is_held { control.required_ack_positions(&self.replicas) } else { Vec::new() };
                 (replicas, is_held, control.was_write_handed_off(written.at))
             });
 

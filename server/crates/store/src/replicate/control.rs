@@ -499,9 +499,20 @@ impl SlotControl<'_> {
     }
 
     /// The streams of the replicas that could take the slot over, each with the position up to which it must be
-    /// acknowledged to include everything written so far.
-    pub fn required_ack_positions(&mut self) -> Vec<(Arc<Outgoing>, u64)> {
-        self.state().listed_replicas().map(|link| (link.outgoing.clone(), link.last)).collect()
+    /// acknowledged to include an earlier write.
+    ///
+    /// `known` has the write's positions so far. They stay, or a slow replica of a busy slot would never reach its
+    /// target. A replica that was added since must acknowledge everything that has been written.
+    pub fn required_ack_positions(&mut self, known: &[(Arc<Outgoing>, u64)]) -> Vec<(Arc<Outgoing>, u64)> {
+        let required_of = |link: &ReplicaLink| {
+            let of_stream = known.iter().find(|(outgoing, _)| Arc::ptr_eq(outgoing, &link.outgoing));
+            match of_stream {
+                Some(&(_, position)) if position > link.start_position => position,
+                _ => link.last,
+            }
+        };
+
+        self.state().listed_replicas().map(|link| (link.outgoing.clone(), required_of(link))).collect()
     }
 
     /// Whether this stream carries the slot's effects.

@@ -164,7 +164,7 @@ fn replicas_count_for_nothing_while_their_owners_claim_is_in_doubt() {
 
     let counted = |world: &World| {
         let waited_for =
-            world.0[0].node.store.with_slot_control(slot(), |control| control.required_ack_positions().len());
+            world.0[0].node.store.with_slot_control(slot(), |control| control.required_ack_positions(&[]).len());
         (waited_for, world.0[0].confirming_replica_count(&world.0[0].written))
     };
     assert_eq!(counted(&world), (1, 1));
@@ -268,6 +268,32 @@ async fn a_write_that_waits_beside_one_whose_slot_was_taken_away_is_still_confir
     waits.await;
     assert!(matches!(unacked.as_slice(), [UnackedWrite { is_lost: true, .. }]), "{unacked:?}");
     assert!(began.elapsed() < ACK_TIMEOUT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_does_not_wait_for_later_writes_of_its_slot() {
+    let mut world = World::new(2, 1);
+    world.assign_slot_to_first_node(slot());
+    world.replicate(slot(), 0, 1);
+    world.0[0].run(&format!("INCR {KEY}"));
+    world.0[0].record_last_write_position();
+
+    let node = world.0[0].node.clone();
+    let mut unacked = vec![write_awaiting_one_ack(world.0[0].written[0])];
+    unacked::wait_for_replica_acks(&node, &mut unacked, ACK_TIMEOUT).await;
+    let (stream, position) = unacked[0].replicas[0].clone();
+
+    // The slot gets another write while the acknowledgement is on its way.
+    world.deliver_frames(0, 1, false);
+    world.0[0].run(&format!("INCR {KEY}"));
+    unacked::wait_for_replica_acks(&node, &mut unacked, ACK_TIMEOUT).await;
+    assert_eq!(unacked.len(), 1);
+
+    let mut acks = Vec::new();
+    put_ack(&mut acks, &Ack::Applied { position });
+    world.0[0].replication.on_acks(&stream, &acks).unwrap();
+    unacked::wait_for_replica_acks(&node, &mut unacked, ACK_TIMEOUT).await;
+    assert!(unacked.is_empty(), "{unacked:?}");
 }
 
 #[test]
