@@ -201,12 +201,18 @@ impl<'a> RestoreSources<'a> {
             runs.any(|other| other.dir_id == run.dir_id && other > *run)
         };
 
+        // A node that has left again has no offer that would show whether it was a former member.
+        let may_have_only_lost_address = |info: &MemberInfo| {
+            let has_successor_that_left = view.members.values().any(|it| it.info.is_leaving && it.info.replaces(info));
+            has_successor_that_left || self.has_former_member_at_address_of(info, view)
+        };
+
         let mut missing = self.expected_members();
         for (member, standing) in view.standings() {
             missing.retain(|run| match standing {
                 Standing::Alive => member.info.dir_id != Some(run.dir_id),
                 // Stop waiting for a member that was forgotten, or replaced by a node with a new `dir`.
-                Standing::Gone if !self.has_former_member_at_address_of(&member.info, view) => {
+                Standing::Gone if !may_have_only_lost_address(&member.info) => {
                     NodeRun::of(&member.info) != Some(*run) || has_run_again(run)
                 }
                 _ => true,
@@ -330,6 +336,18 @@ mod tests {
         let is_awaited =
             |members| RestoreSources::of(&offers).missing_members(&View { version: 1, members }).contains(&run(0, 10));
         assert!(is_awaited([gone(10), gone(11)].into()) && !is_awaited([gone(10)].into()));
+    }
+
+    #[test]
+    fn member_is_still_awaited_when_the_node_that_got_its_address_has_left() {
+        let awaited = MemberInfo { dir_id: Some(0), ..info(10, 10) };
+        let mut successor = MemberInfo { dir_id: Some(7), is_leaving: true, ..info(11, 11) };
+        successor.addrs.bus = awaited.addrs.bus;
+
+        let members = [awaited, successor].map(|info| (info.identity.id, Member { info, health: Health::Ended }));
+        let view = View { version: 1, members: members.into() };
+        let offers = BTreeMap::from([offer_after_planned_stop(1)]);
+        assert!(RestoreSources::of(&offers).missing_members(&view).contains(&run(0, 10)));
     }
 
     #[test]
