@@ -177,6 +177,7 @@ impl Scenario {
         world.settle(SETTLE_TIMEOUT_MS);
         world.history.unfilled_slots = world.options.slots;
         world.write_canary_keys();
+        world.place_clients();
         world.set_clients_running(true);
 
         world.is_strict = matches!(

@@ -218,7 +218,7 @@ impl Client {
         }
     }
 
-    /// Drops the connection, because the client's node has ended.
+    /// Drops the connection. A command in progress stays unanswered.
     pub(super) fn disconnect(&mut self, history: &mut History, now: Now) {
         self.connection = None;
         let state = std::mem::replace(&mut self.state, State::Idle { until_ms: now.ms + PAUSE_MS });

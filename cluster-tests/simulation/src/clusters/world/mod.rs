@@ -362,6 +362,20 @@ impl World {
         }
     }
 
+    /// In every other run, moves the stopped clients to random nodes. In the rest they all stay at the node that was
+    /// ready first, where more of their requests share a link.
+    pub(super) fn place_clients(&mut self) {
+        if self.seed.is_multiple_of(2) {
+            return;
+        }
+
+        let now = self.now();
+        for client in &mut self.clients {
+            client.disconnect(&mut self.history, now);
+        }
+        self.reconnect_idle_clients();
+    }
+
     pub(super) fn host_of_client(&self, client: usize) -> Option<usize> {
         self.clients[client].host()
     }
