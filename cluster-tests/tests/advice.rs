@@ -66,8 +66,9 @@ fn prediction_for_a_fourth_node_is_what_a_fourth_node_brings() {
     assert!(text.contains("A fourth node would raise hits from") && text.contains("item:*"), "{text}");
 
     three.nodes[2].wait_until("has the metrics", |node| {
-        node.admin_get("/metrics")
-            .is_ok_and(|(_, text)| text.contains("rondache_predicted_hit_ratio{size=\"one_more\"} 0."))
+        let Ok((_, text)) = node.admin_get("/metrics") else { return false };
+        let ratio = text.lines().find_map(|line| line.strip_prefix("rondache_predicted_hit_ratio{size=\"one_more\"} "));
+        ratio.is_some_and(|ratio| ratio.starts_with("0.") && ratio != "0.0")
     });
     drop(three);
 

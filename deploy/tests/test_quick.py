@@ -99,7 +99,11 @@ class Monitoring(Case):
         [days] = wait_until("the certificate is scraped", lambda: values_of("(rondache_tls_certificate_expiry_timestamp_seconds - time()) / 86400"))
         self.assertAlmostEqual(days, 10, delta=0.1)
         wait_until("both nodes send", lambda: len(values_of('rondache_bus_sent_bytes_total{to="other_zone"} > 1000')) == 2)
-        run("promtool", "check", "metrics", input=fetch(f"http://127.0.0.1:{admin}/metrics"))
+
+        # promtool lints only the format before OpenMetrics, in which HELP and TYPE name a counter with its `_total`.
+        text = fetch(f"http://127.0.0.1:{admin}/metrics")
+        text = re.sub(r"# HELP (\S+) (.*)\n# TYPE \1 counter", r"# HELP \1_total \2\n# TYPE \1_total counter", text)
+        run("promtool", "check", "metrics", input=text)
 
 
 class Chart(Case):

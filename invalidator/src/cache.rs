@@ -171,7 +171,7 @@ impl<'a> Cache<'a> {
             }
 
             if began.elapsed() < REPLICA_ACK_TIME_MAX {
-                metrics::DELETIONS.add(keys.len() as u64);
+                metrics::DELETIONS.inc_by(keys.len() as u64);
                 return Ok(());
             }
         }
@@ -185,7 +185,7 @@ impl<'a> Cache<'a> {
             self.check_no_overlap_with_kept_keys().await?;
             let keys: u64 = patient.query(Cmd::new("INVALIDATE").arg(prefix)).await?;
             tracing::info!(prefix, keys, "invalidated");
-            metrics::PREFIX_INVALIDATIONS.add(1);
+            metrics::PREFIX_INVALIDATIONS.inc();
         }
         Ok(())
     }

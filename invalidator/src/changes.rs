@@ -138,7 +138,7 @@ impl<'a> ChangeStream<'a> {
             // start includes the commit.
             batch.commits.replayed = transaction.commit_start.saturating_add(1);
         }
-        metrics::CHANGED_ROWS.add(rows.is_some().into());
+        metrics::CHANGED_ROWS.inc_by(rows.is_some().into());
         Ok(())
     }
 

@@ -153,7 +153,7 @@ pub(crate) async fn run(config: &Config) -> Result<Infallible> {
         instance.is_slot_broken |=
             matches!(&error, Error::Postgres { code, .. } if STUCK_STREAM_SQLSTATES.contains(&code.as_str()));
         metrics::ACTIVE.set(0);
-        metrics::ERRORS.add(1);
+        metrics::ERRORS.inc();
         tracing::error!("{error}");
         sleep(TICK).await;
     }

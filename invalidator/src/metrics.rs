@@ -3,28 +3,43 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
-    io,
+    fmt, io,
     net::SocketAddr,
     sync::{
-        Mutex, PoisonError,
+        LazyLock, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
 
-use axum::{Router, routing::get};
+use axum::{
+    Router,
+    http::{StatusCode, header},
+    routing::get,
+};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric, text::encode},
+    metrics::{
+        MetricType,
+        counter::{ConstCounter, Counter},
+        gauge::{ConstGauge, Gauge},
+    },
+    registry::Registry,
+};
 use tokio::net::TcpListener;
 
-use crate::{config::Config, connection::Lsn};
+use crate::{config::Config, connection::Lsn, template::Template};
 
-pub(crate) static ACTIVE: Metric = Metric::new("active", "1 while this instance reads the WAL.");
-pub(crate) static CHANGED_ROWS: Metric = Metric::new("rows_total", "Changed rows.");
-pub(crate) static DELETIONS: Metric = Metric::new("deletions_total", "Deletions of keys, in all three passes.");
-pub(crate) static PREFIX_INVALIDATIONS: Metric = Metric::new("prefix_invalidations_total", "INVALIDATE commands.");
-pub(crate) static ERRORS: Metric = Metric::new("errors_total", "Errors after which this instance began anew.");
-pub(crate) static RETAINED_WAL_BYTES: Metric = Metric::new("slot_bytes", "The WAL that the replication slot holds.");
-static PROBLEMS: Metric = Metric::new("problems", "Problems of tables and servers, which the log names.");
-static LAG: Metric = Metric::new("lag_seconds", "The age of the newest WAL position that is known to be confirmed.");
+const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub(crate) static ACTIVE: LazyLock<Gauge<u64, AtomicU64>> = LazyLock::new(Gauge::default);
+pub(crate) static CHANGED_ROWS: LazyLock<Counter> = LazyLock::new(Counter::default);
+pub(crate) static DELETIONS: LazyLock<Counter> = LazyLock::new(Counter::default);
+pub(crate) static PREFIX_INVALIDATIONS: LazyLock<Counter> = LazyLock::new(Counter::default);
+pub(crate) static ERRORS: LazyLock<Counter> = LazyLock::new(Counter::default);
+pub(crate) static RETAINED_WAL_BYTES: LazyLock<Gauge<u64, AtomicU64>> = LazyLock::new(Gauge::default);
+static PROBLEMS: LazyLock<Gauge<u64, AtomicU64>> = LazyLock::new(Gauge::default);
 
 /// Samples of the WAL's end position with their times, oldest first. The lag metric is the age of the front entry: the
 /// newest sample whose position the invalidator has confirmed. Dropping samples can only overstate the lag.
@@ -33,32 +48,6 @@ const WAL_SAMPLES_MAX: usize = 3600;
 
 /// A template is named in the report if this many of its deletions have found no key.
 const DELETIONS_BEFORE_DOUBT: u64 = 300;
-
-pub(crate) struct Metric {
-    name: &'static str,
-    help: &'static str,
-    value: AtomicU64,
-}
-
-impl Metric {
-    const fn new(name: &'static str, help: &'static str) -> Self {
-        Self { name, help, value: AtomicU64::new(0) }
-    }
-
-    pub(crate) fn add(&self, count: u64) {
-        self.value.fetch_add(count, Relaxed);
-    }
-
-    pub(crate) fn set(&self, value: u64) {
-        self.value.store(value, Relaxed);
-    }
-
-    fn render(&self) -> String {
-        let name = format!("rondache_invalidator_{}", self.name);
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        format!("# HELP {name} {}\n# TYPE {name} {kind}\n{name} {}\n", self.help, self.value.load(Relaxed))
-    }
-}
 
 pub(crate) fn record_wal_positions(written: Lsn, confirmed: Lsn) {
     let mut marks = WAL_SAMPLES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -104,24 +93,48 @@ impl Problems {
     }
 }
 
-fn render_metrics(config: &Config) -> String {
-    LAG.set(lag_seconds());
-    let all =
-        [&ACTIVE, &LAG, &RETAINED_WAL_BYTES, &PROBLEMS, &CHANGED_ROWS, &DELETIONS, &PREFIX_INVALIDATIONS, &ERRORS];
-    let mut text = all.map(Metric::render).concat();
+/// Reads the counters that each template keeps.
+struct TemplateCollector(&'static Config);
 
-    for (at, name) in ["deletions", "keys_found"].into_iter().enumerate() {
-        let name = format!("rondache_invalidator_template_{name}_total");
-        text += &format!("# TYPE {name} counter\n");
-        for (table, it) in config.templates() {
-            text += &format!(
-                "{name}{{table={table:?},template={:?}}} {}\n",
-                it.source,
-                [&it.sent, &it.found][at].load(Relaxed)
-            );
-        }
+impl Collector for TemplateCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut encode_counters = |name, help, counter_of: fn(&Template) -> &AtomicU64| {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            self.0.templates().try_for_each(|(table, template)| {
+                let labels = [("table", table), ("template", template.source.as_str())];
+                ConstCounter::new(counter_of(template).load(Relaxed)).encode(family.encode_family(&labels)?)
+            })
+        };
+
+        encode_counters("template_deletions", "Deletions of a template's keys.", |template| &template.sent)?;
+        encode_counters("template_keys_found", "Deletions that have found a key.", |template| &template.found)
     }
-    text
+}
+
+impl fmt::Debug for TemplateCollector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TemplateCollector").finish_non_exhaustive()
+    }
+}
+
+fn render_metrics(config: &'static Config) -> Result<String, fmt::Error> {
+    let lag = ConstGauge::new(lag_seconds());
+
+    // The library appends a period to each help, and `_total` to the name of each counter.
+    let mut registry = Registry::with_prefix("rondache_invalidator");
+    registry.register("active", "1 while this instance reads the WAL", ACTIVE.clone());
+    registry.register("lag_seconds", "The age of the newest WAL position that is known to be confirmed", lag);
+    registry.register("slot_bytes", "The WAL that the replication slot holds", RETAINED_WAL_BYTES.clone());
+    registry.register("problems", "Problems of tables and servers, which the log names", PROBLEMS.clone());
+    registry.register("rows", "Changed rows", CHANGED_ROWS.clone());
+    registry.register("deletions", "Deletions of keys, in all three passes", DELETIONS.clone());
+    registry.register("prefix_invalidations", "INVALIDATE commands", PREFIX_INVALIDATIONS.clone());
+    registry.register("errors", "Errors after which this instance began anew", ERRORS.clone());
+    registry.register_collector(Box::new(TemplateCollector(config)));
+
+    let mut text = String::new();
+    encode(&mut text, &registry)?;
+    Ok(text)
 }
 
 pub(crate) async fn serve(address: SocketAddr, config: &'static Config) -> io::Result<()> {
@@ -129,9 +142,13 @@ pub(crate) async fn serve(address: SocketAddr, config: &'static Config) -> io::R
     record_wal_positions(0, 0);
     let listener = TcpListener::bind(address).await?;
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr()?);
-    tokio::spawn(
-        axum::serve(listener, Router::new().route("/metrics", get(move || async move { render_metrics(config) })))
-            .into_future(),
-    );
+
+    let respond = move || async move {
+        match render_metrics(config) {
+            Ok(text) => Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text)),
+            Err(fmt::Error) => Err(StatusCode::INTERNAL_SERVER_ERROR),
+        }
+    };
+    tokio::spawn(axum::serve(listener, Router::new().route("/metrics", get(respond))).into_future());
     Ok(())
 }

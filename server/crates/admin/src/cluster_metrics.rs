@@ -10,7 +10,7 @@ use rondache_status::{ClusterStatus, MemberState};
 
 use crate::exposition::MetricsWriter;
 
-pub(crate) fn write(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Result {
+pub(crate) fn write(out: &mut MetricsWriter<'_>, status: &ClusterStatus) -> fmt::Result {
     const STATES: [MemberState; 6] = [
         MemberState::Joining,
         MemberState::Active,
@@ -22,14 +22,14 @@ pub(crate) fn write(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Res
 
     let members =
         STATES.map(|state| (state.name(), status.members.iter().filter(|member| member.state == state).count()));
-    out.gauge("cluster_version", "The cluster version. 0: not known yet.", status.cluster_version)?;
+    out.gauge("cluster_version", "The cluster version. 0: not known yet.", u32::from(status.cluster_version))?;
     out.gauges("cluster_members", "Members by their state.", "state", members)?;
     out.gauge(
         "cluster_quorum",
         "Whether the node sees more than half of the members.",
-        u8::from(status.has_majority && !status.is_searching_for_cluster()),
+        u32::from(status.has_majority && !status.is_searching_for_cluster()),
     )?;
-    out.gauge("cluster_warm", "Whether the node has received its share of the slots.", u8::from(status.is_warm))?;
+    out.gauge("cluster_warm", "Whether the node has received its share of the slots.", u32::from(status.is_warm))?;
 
     out.gauge("cluster_epoch", "The highest epoch of any slot.", status.epoch)?;
     out.gauge("cluster_slots_served", "Slots that a live node owns.", status.slots_served())?;
@@ -47,7 +47,7 @@ pub(crate) fn write(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Res
 }
 
 /// Counters of this node's work for the cluster.
-pub(crate) fn write_cluster_counters(out: &mut MetricsWriter, cluster: &Cluster) -> fmt::Result {
+pub(crate) fn write_cluster_counters(out: &mut MetricsWriter<'_>, cluster: &Cluster) -> fmt::Result {
     let gossip = &cluster.gossip_stats;
     let copies = &cluster.replication_stats;
 
@@ -95,7 +95,7 @@ pub(crate) fn write_cluster_counters(out: &mut MetricsWriter, cluster: &Cluster)
     out.counters("replication_effects", "Effects of other owners that came here.", "what", effects)
 }
 
-fn write_slot_and_member_gauges(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Result {
+fn write_slot_and_member_gauges(out: &mut MetricsWriter<'_>, status: &ClusterStatus) -> fmt::Result {
     let Some(me) = status.me() else { return Ok(()) };
     out.gauge("cluster_slots_owned", "Slots that the node owns.", me.slots_owned)?;
     out.gauge("cluster_slots_planned", "Slots that the placement gives the node.", me.slots_planned)?;
@@ -116,7 +116,7 @@ fn write_slot_and_member_gauges(out: &mut MetricsWriter, status: &ClusterStatus)
     out.gauges("clock_skew_seconds", "How far a member's clock is ahead of this node's.", "member", skew)
 }
 
-fn write_rebalancing_gauges(out: &mut MetricsWriter, status: &ClusterStatus) -> fmt::Result {
+fn write_rebalancing_gauges(out: &mut MetricsWriter<'_>, status: &ClusterStatus) -> fmt::Result {
     let moving = &status.rebalancing;
     out.gauge("rebalance_slots_left", "Slots that are not yet where the placement wants them.", moving.slots_left)?;
     out.gauge("rebalance_slots_moving", "Slots that are being copied.", moving.slots_moving)?;

@@ -138,7 +138,7 @@ fn router(node: Arc<Node>, history: Arc<History>) -> Router {
 }
 
 async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
-    match metrics::render(&node) {
+    match metrics::render(node) {
         Ok(text) => ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }

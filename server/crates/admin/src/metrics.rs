@@ -1,7 +1,13 @@
 //! Metrics of this node: commands, keys, memory, connections.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, text::encode},
+    metrics::gauge::ConstGauge,
+    registry::Registry,
+};
 use rondache_advice::{Advice, Scenario};
 use rondache_config::shield::show_prefix;
 use rondache_node::{Node, report::stats::WorkerStats, state::waits::WaitCause};
@@ -17,28 +23,50 @@ const LATENCY_BUCKETS_US: [u64; 11] = [1, 4, 16, 64, 256, 1024, 4096, 16_384, 65
 const US_PER_S: f64 = 1e6;
 const NS_PER_S: f64 = 1e9;
 
-/// Renders all metrics in the text format of Prometheus, from counters that the node keeps anyway.
-pub(crate) fn render(node: &Node) -> Result<String, fmt::Error> {
-    let mut out = MetricsWriter::default();
-    write_process_metrics(&mut out, node)?;
-    write_command_metrics(&mut out, node)?;
-    write_traffic_metrics(&mut out, node)?;
-    write_memory_metrics(&mut out, node)?;
-    write_shield_metrics(&mut out, node)?;
-    let keys = write_keyspace_metrics(&mut out, node)?;
-    let status = node.cluster_status_with_own_stats(keys);
-    write_prediction_metrics(&mut out, node, &status)?;
-    cluster_metrics::write(&mut out, &status)?;
-    cluster_metrics::write_cluster_counters(&mut out, &node.cluster)?;
-    Ok(out.0)
+/// Renders all metrics in the text format of OpenMetrics.
+pub(crate) fn render(node: Arc<Node>) -> Result<String, fmt::Error> {
+    let mut registry = Registry::with_prefix("rondache");
+    registry.register_collector(Box::new(NodeCollector(node)));
+
+    let mut text = String::new();
+    encode(&mut text, &registry)?;
+    Ok(text)
 }
 
-fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
+/// Reads counters that the node keeps anyway, so that metrics cost a request nothing.
+struct NodeCollector(Arc<Node>);
+
+impl Collector for NodeCollector {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let node = &self.0;
+        let mut out = MetricsWriter(encoder);
+
+        write_process_metrics(&mut out, node)?;
+        write_command_metrics(&mut out, node)?;
+        write_traffic_metrics(&mut out, node)?;
+        write_memory_metrics(&mut out, node)?;
+        write_shield_metrics(&mut out, node)?;
+
+        let keys = write_keyspace_metrics(&mut out, node)?;
+        let status = node.cluster_status_with_own_stats(keys);
+        write_prediction_metrics(&mut out, node, &status)?;
+        cluster_metrics::write(&mut out, &status)?;
+        cluster_metrics::write_cluster_counters(&mut out, &node.cluster)
+    }
+}
+
+impl fmt::Debug for NodeCollector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeCollector").finish_non_exhaustive()
+    }
+}
+
+fn write_process_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Result {
     let settings = node.settings.load();
     let name = settings.node_name();
     let labels = [("version", env!("CARGO_PKG_VERSION")), ("node_name", &name), ("node_zone", &settings.cluster.zone)];
-    out.family("node_info", "The node's version, name and zone.", "gauge", [(labels, 1)])?;
-    out.gauge("ready", "Whether the node should get requests.", u8::from(node.is_ready()))?;
+    out.family("node_info", "The node's version, name and zone.", [(labels, ConstGauge::new(1))])?;
+    out.gauge("ready", "Whether the node should get requests.", u32::from(node.is_ready()))?;
     out.gauge("problems", "Problems that `rondache doctor` shows for this node.", node.cluster.problems.list().len())?;
 
     let losses = node.cluster.problems.losses();
@@ -69,7 +97,7 @@ fn write_process_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     })
 }
 
-fn write_command_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
+fn write_command_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Result {
     let names: Vec<(usize, String)> = table::counter_names().collect();
     let workers = node.stats.workers();
     let sum = |slot: usize, of: fn(&rondache_node::report::stats::CommandCounters) -> u64| -> u64 {
@@ -103,7 +131,7 @@ fn write_command_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     out.histograms("command_duration_seconds", "How long commands ran.", "command", times)
 }
 
-fn write_traffic_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
+fn write_traffic_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Result {
     let sum = |of: fn(&WorkerStats) -> u64| node.stats.sum(of);
     out.counter("received_bytes", "Bytes received from clients.", sum(|worker| worker.bytes_in.get()))?;
     out.counter("sent_bytes", "Bytes sent to clients.", sum(|worker| worker.bytes_out.get()))?;
@@ -114,7 +142,7 @@ fn write_traffic_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     out.gauge("clients_blocked", "Clients that wait for keys.", node.blocked_clients())
 }
 
-fn write_memory_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
+fn write_memory_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Result {
     let settings = node.settings.load();
     out.gauge("memory_used_bytes", "The memory that the node has allocated.", node.memory.used_bytes())?;
     out.gauge("memory_peak_bytes", "The highest memory_used_bytes so far.", node.memory.peak_bytes())?;
@@ -134,7 +162,7 @@ fn write_memory_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
     out.gauge("memory_max_bytes", "maxmemory; 0: no limit.", settings.maxmemory_bytes)
 }
 
-fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
+fn write_shield_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> fmt::Result {
     type CounterGetter = fn(&Report) -> u64;
     let counters: [(&str, &str, CounterGetter); 6] = [
         ("shield_hits", "Reads that found a value, estimated from a sample.", |report| report.hits),
@@ -173,7 +201,7 @@ fn write_shield_metrics(out: &mut MetricsWriter, node: &Node) -> fmt::Result {
 
 /// Writes the coming peak, and the hit ratios at other cluster sizes. Figures by key pattern are left out, because only
 /// logged-in users may see names of keys.
-fn write_prediction_metrics(out: &mut MetricsWriter, node: &Node, status: &ClusterStatus) -> fmt::Result {
+fn write_prediction_metrics(out: &mut MetricsWriter<'_>, node: &Node, status: &ClusterStatus) -> fmt::Result {
     let pulses = status
         .recent_traffic_of_members(RecentTraffic { observed: node.collect_advice_stats(), ..node.survey.pulse() });
     let peak: u64 = pulses.iter().map(|pulse| pulse.avalanche_loads_per_s).sum();
@@ -188,7 +216,7 @@ fn write_prediction_metrics(out: &mut MetricsWriter, node: &Node, status: &Clust
     out.gauges("predicted_loads_per_second", "The cluster's misses at another size.", "size", each(|it| it.loads_per_s))
 }
 
-fn write_keyspace_metrics(out: &mut MetricsWriter, node: &Node) -> Result<u64, fmt::Error> {
+fn write_keyspace_metrics(out: &mut MetricsWriter<'_>, node: &Node) -> Result<u64, fmt::Error> {
     let sum = |of: fn(&WorkerStats) -> u64| node.stats.sum(of);
     out.counter("keyspace_hits", "Lookups that found their key.", sum(|worker| worker.hits.get()))?;
     out.counter(
@@ -225,14 +253,14 @@ mod tests {
         stats.count_failure(get, &CommandError::Syntax);
         stats.hits.add(2);
 
-        let text = render(&node).unwrap();
+        let text = render(Arc::clone(&node)).unwrap();
         for line in [
             "rondache_commands_total{command=\"get\"} 1",
             "rondache_errors_total{code=\"ERR\"} 1",
-            "# TYPE rondache_keyspace_hits_total counter",
+            "# TYPE rondache_keyspace_hits counter",
             "rondache_keyspace_hits_total 2",
-            "rondache_command_duration_seconds_bucket{command=\"get\",le=\"0.000004\"} 1",
-            "rondache_command_duration_seconds_bucket{command=\"get\",le=\"+Inf\"} 1",
+            "rondache_command_duration_seconds_bucket{le=\"0.000004\",command=\"get\"} 1",
+            "rondache_command_duration_seconds_bucket{le=\"+Inf\",command=\"get\"} 1",
             "rondache_command_duration_seconds_count{command=\"get\"} 1",
             "rondache_cluster_members{state=\"active\"} 1",
             "rondache_cluster_slots_owned 16384",
@@ -241,5 +269,14 @@ mod tests {
             assert!(text.lines().any(|known| known == line), "{line} is not in\n{text}");
         }
         assert!(!text.contains("command=\"set\""), "commands that never ran are left out");
+    }
+
+    #[test]
+    fn value_of_a_label_cannot_end_its_line() {
+        let mut settings = Settings::default();
+        settings.cluster.zone = "a\"} 1\n\\".into();
+
+        let text = render(Node::new(settings)).unwrap();
+        assert!(text.lines().any(|line| line.ends_with(r#",node_zone="a\"} 1\n\\"} 1"#)), "{text}");
     }
 }
