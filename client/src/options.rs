@@ -495,14 +495,16 @@ impl GeoSearch {
     /// Returns at most `count` members, the nearest first.
     #[must_use]
     pub fn nearest(mut self, count: u64) -> Self {
-        (self.order, self.count) = (Some("ASC"), Some(count));
+        self.order = Some("ASC");
+        self.count = Some(count);
         self
     }
 
     /// Returns at most `count` members, the farthest first.
     #[must_use]
     pub fn farthest(mut self, count: u64) -> Self {
-        (self.order, self.count) = (Some("DESC"), Some(count));
+        self.order = Some("DESC");
+        self.count = Some(count);
         self
     }
 

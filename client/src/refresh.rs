@@ -118,7 +118,8 @@ impl RefreshTask {
             match discover_topology(&inner, failing_since.get_or_insert_with(Instant::now).elapsed()).await {
                 Ok(topology) => {
                     inner.on_topology_received(topology);
-                    (failures, failing_since) = (0, None);
+                    failures = 0;
+                    failing_since = None;
                     // The interval varies by a quarter, so that clients which started together do not refresh together.
                     pause = interval.mul_f64(0.75 + fastrand::f64() / 2.0);
                     drop(inner);

@@ -72,7 +72,8 @@ impl ClientResults {
             *self.errors.entry(error).or_default() += count;
         }
         if other.slowest > self.slowest {
-            (self.slowest, self.slowest_command) = (other.slowest, other.slowest_command);
+            self.slowest = other.slowest;
+            self.slowest_command = other.slowest_command;
         }
 
         for (counter, count) in other.increments {
@@ -172,7 +173,8 @@ async fn run_mixed_workload(
         let result = send_and_record(&mut conn, &mut seen, command, &name, at, round).await;
         let took = began.elapsed();
         if took > seen.slowest {
-            (seen.slowest, seen.slowest_command) = (took, command);
+            seen.slowest = took;
+            seen.slowest_command = command;
         }
         progress.record_step();
 

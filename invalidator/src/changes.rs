@@ -101,7 +101,10 @@ impl<'a> ChangeStream<'a> {
                 Event::Begin { commit_start, xid } => {
                     self.transaction = Some(Transaction { xid, commit_start, prefixes: BTreeSet::new() });
                 }
-                Event::Commit { end } => (self.transaction, batch.end) = (None, end),
+                Event::Commit { end } => {
+                    self.transaction = None;
+                    batch.end = end;
+                }
                 Event::Relation { oid, name, identity } => {
                     let relation = self.resolve_relation(oid, name, &identity).await?;
                     self.relations.insert(oid, relation);

@@ -189,7 +189,8 @@ impl<'a> Instance<'a> {
 
         if !slot::try_lock(primary, postgres).await? {
             tracing::info!("another instance is active: standing by");
-            (self.has_started, self.is_slot_broken) = (true, false);
+            self.has_started = true;
+            self.is_slot_broken = false;
             problems.replace("tables", Vec::new());
             while !slot::try_lock(primary, postgres).await? {
                 sleep(TICK).await;

@@ -69,7 +69,8 @@ impl<'a> Standby<'a> {
         };
         let mut rows = connection.query("SELECT pg_last_wal_replay_lsn() - '0/0' WHERE pg_is_in_recovery()").await?;
         let [replayed] = rows.pop().ok_or_else(|| Error::Changed(format!("the role of {}", self.host)))?;
-        (self.replayed, self.connection) = (parse_number(&replayed)?, Some(connection));
+        self.replayed = parse_number(&replayed)?;
+        self.connection = Some(connection);
         Ok(())
     }
 }

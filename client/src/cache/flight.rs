@@ -102,7 +102,10 @@ impl<V, E> Flight<V, E> {
     }
 
     pub(super) fn publish(&self, result: Result<ValueWithExpiry<V>, TableError<E>>, valid_at: LogicalTime) {
-        self.progress.send_modify(|progress| (progress.result, progress.valid_at) = (Some(result), valid_at));
+        self.progress.send_modify(|progress| {
+            progress.result = Some(result);
+            progress.valid_at = valid_at;
+        });
     }
 
     pub(super) fn end(&self) {

@@ -315,7 +315,8 @@ where
                     let entry = LocalValue { value: dated.value.clone(), until, tracked };
                     local.insert_if(&wanted.name, entry, 1, |present| Some(present) == generation);
                 }
-                (wanted.found, wanted.due) = (Some(dated), None);
+                wanted.found = Some(dated);
+                wanted.due = None;
                 return;
             }
             Some(Some((dated, _))) => self.use_due_value(wanted, dated, call, now_ms),
@@ -329,7 +330,8 @@ where
             && now_ms < kept.dated.life.fresh_until_ms
             && !cache.tag_invalidations.has_any_since(&kept.tags, kept.load_began_at)
         {
-            (wanted.found, wanted.due) = (Some(kept.dated.clone()), None);
+            wanted.found = Some(kept.dated.clone());
+            wanted.due = None;
             wanted.is_stale = false;
         }
     }

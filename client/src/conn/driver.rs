@@ -416,7 +416,8 @@ impl<'a, S: Stream> SocketLoop<'a, S> {
             cx.waker().wake_by_ref();
         }
 
-        (self.watch.read_since_check, self.watch.written_since_check) = (false, false);
+        self.watch.read_since_check = false;
+        self.watch.written_since_check = false;
         let interval = if queue.in_flight() > 0 { silence_check_interval(link.silence_max) } else { link.keepalive };
         self.watch.check_at = now + interval.min(link.keepalive);
         Ok(())

@@ -29,7 +29,8 @@ impl HedgeConfig {
     /// network jitter. Default 1 ms and 100 ms.
     #[must_use]
     pub fn with_delays(mut self, min: Duration, max: Duration) -> Self {
-        (self.delay_min, self.delay_max) = (min, max);
+        self.delay_min = min;
+        self.delay_max = max;
         self
     }
 

@@ -102,7 +102,9 @@ fn read_anomaly(history: &[Request], read: &Request) -> Option<Loss> {
 
 /// The time in which a client believed that it had the lock.
 fn lock_hold_interval(history: &[Request], lock: &Request) -> Option<(Duration, Duration)> {
-    let (Command::Lock(token), Some(_)) = (lock.command, replied_number(lock)) else { return None };
+    let Command::Lock(token) = lock.command else { return None };
+    replied_number(lock)?;
+
     let unlock = history.iter().find(|request| request.command == Command::Unlock(token));
     Some((lock.ended, unlock.map_or(Duration::MAX, |unlock| unlock.sent)))
 }

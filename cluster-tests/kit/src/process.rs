@@ -125,7 +125,8 @@ impl NodeProcess {
     /// # Panics
     /// If the process cannot be started.
     pub fn start_again_at(&mut self, addr: SocketAddr, arguments: &[String]) {
-        (self.child, self.addr) = (spawn(Command::new(&self.program), addr, arguments, self.dir.path()), addr);
+        self.child = spawn(Command::new(&self.program), addr, arguments, self.dir.path());
+        self.addr = addr;
     }
 
     /// As [`NodeProcess::start_again`], but runs `command`, which must exec the node's binary.

@@ -80,7 +80,8 @@ async fn run(scenario: Scenario) -> Result<String, WireError> {
             let mut reports = String::new();
             for change in [change::Change::Join, change::Change::Leave, change::Change::Kill] {
                 let mut plan = change::Plan { nodes: nodes.into(), ..change::Plan::new(change, 100_000, 2_000) };
-                (plan.schedule.writes_percent, plan.arguments) = (50, vec!["--threads".into(), "1".into()]);
+                plan.schedule.writes_percent = 50;
+                plan.arguments = vec!["--threads".into(), "1".into()];
                 reports += &format!("{change:?}\n{}\n", change::run(&plan).await?);
             }
             reports

@@ -115,7 +115,8 @@ impl Parser {
         let mut sequence: Vec<Argument> = Vec::new();
         while let Some(mut next) = self.parse_argument() {
             if self.consume_char('…') {
-                (next.is_multiple, next.repeats_token) = (true, next.token.is_some());
+                next.is_multiple = true;
+                next.repeats_token = next.token.is_some();
             }
             if next.token.is_none() && !next.is_optional {
                 let word = sequence.pop_if(|last| last.kind == ArgumentKind::Token && !last.is_optional);

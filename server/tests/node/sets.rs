@@ -54,7 +54,8 @@ fn scan_returns_all_members_that_stay() {
         met.extend(members);
         call::<i64>(&mut client, &format!("SREM s goes-{step} goes-{}", 999 - step));
         call::<i64>(&mut client, &format!("SADD s comes-{step}"));
-        (cursor, step) = (next, step + 1);
+        cursor = next;
+        step += 1;
         if cursor == 0 {
             break;
         }

@@ -90,7 +90,8 @@ fn wait_returns_the_present_count_at_its_timeout() {
 fn longest_accepted_value_is_forwarded_and_replicated() {
     let formed = FormedCluster::start(2, |settings| {
         parameters::lookup("proto-max-bulk-len").unwrap().set(settings, "2gb").unwrap();
-        (settings.query_buffer_len_max, settings.cluster.request_deadline_ms) = (1 << 31, 60_000);
+        settings.query_buffer_len_max = 1 << 31;
+        settings.cluster.request_deadline_ms = 60_000;
         settings.cluster.suspicion_ms = 60_000;
     });
     let mut client = formed.connect(1);

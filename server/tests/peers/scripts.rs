@@ -6,7 +6,10 @@ use super::formed::FormedCluster;
 
 #[test]
 fn endless_script_on_the_only_worker_is_killed_through_another_node() {
-    let formed = FormedCluster::start(2, |settings| (settings.threads, settings.busy_reply_ms) = (1, 10));
+    let formed = FormedCluster::start(2, |settings| {
+        settings.threads = 1;
+        settings.busy_reply_ms = 10;
+    });
     formed
         .wait_until("no slot moves", |formed| formed.nodes.iter().all(|node| node.node().cluster_status().is_settled));
     let owner = formed.owner(slot_of(b"key")).expect("an owner");
@@ -21,7 +24,10 @@ fn endless_script_on_the_only_worker_is_killed_through_another_node() {
 
 #[test]
 fn busy_error_does_not_overtake_a_reply_from_another_node() {
-    let formed = FormedCluster::start(2, |settings| (settings.threads, settings.busy_reply_ms) = (1, 10));
+    let formed = FormedCluster::start(2, |settings| {
+        settings.threads = 1;
+        settings.busy_reply_ms = 10;
+    });
     formed
         .wait_until("no slot moves", |formed| formed.nodes.iter().all(|node| node.node().cluster_status().is_settled));
     let keys = [formed.key_with_owner_and_replica(0, 1), formed.key_with_owner_and_replica(1, 0)];

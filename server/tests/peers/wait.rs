@@ -22,7 +22,7 @@ fn wait_in_a_transaction_returns_the_present_count() {
 #[test]
 fn a_waiting_client_can_be_unblocked() {
     let formed = FormedCluster::start(2, |_| {});
-    for (at, request_options, end) in
+    for (at, mode, end) in
         [(0, "TIMEOUT", ":1\r\n"), (1, "ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")]
     {
         let mut waiting = formed.connect(at);
@@ -32,7 +32,7 @@ fn a_waiting_client_can_be_unblocked() {
         waiting.assert_reply("WAIT 1 20000", ":1\r\n");
 
         waiting.send_all(&["WAIT 2 0", "PING"]);
-        let unblock = format!("CLIENT UNBLOCK {} {request_options}", id.trim_start_matches(':'));
+        let unblock = format!("CLIENT UNBLOCK {} {mode}", id.trim_start_matches(':'));
         formed.wait_until("the client waits", |_| other.borrow_mut().query_line(&unblock) == ":1");
         waiting.expect(end);
         waiting.expect("+PONG\r\n");

@@ -226,9 +226,11 @@ impl Queue {
         let request = earlier.unwrap_or_else(|| self.out[at..].into());
         let len = (at - before) as u64;
         self.out.truncate(at);
-        (self.mergeable_at, self.enqueued_bytes) = (Some(before), self.enqueued_bytes - len);
+        self.mergeable_at = Some(before);
+        self.enqueued_bytes -= len;
         if let Some(pending) = self.in_flight.back_mut() {
-            (pending.merged, pending.executable_after_bytes) = (Some(request), self.enqueued_bytes);
+            pending.merged = Some(request);
+            pending.executable_after_bytes = self.enqueued_bytes;
         }
     }
 
@@ -432,10 +434,13 @@ impl Queue {
             }
         }
 
-        (self.out, self.mergeable_at) = (Vec::new(), None);
-        (self.taken_len, self.enqueued_bytes) = (0, 0);
+        self.out = Vec::new();
+        self.mergeable_at = None;
+        self.taken_len = 0;
+        self.enqueued_bytes = 0;
         self.earliest = None;
-        (self.driver, self.driver_awake) = (None, false);
+        self.driver = None;
+        self.driver_awake = false;
         wakers.append(&mut self.room_waiters);
     }
 
@@ -443,7 +448,8 @@ impl Queue {
     /// call have been written.
     pub(crate) fn take_output(&mut self, empty: &mut Vec<u8>) {
         std::mem::swap(&mut self.out, empty);
-        (self.taken_len, self.mergeable_at) = (empty.len(), None);
+        self.taken_len = empty.len();
+        self.mergeable_at = None;
     }
 
     /// Records that the output which the driver has taken was written.

@@ -59,7 +59,8 @@ fn weighted_follows_the_weights() {
 #[test]
 fn weights_of_zero_or_that_are_no_numbers_still_find_a_copy() {
     let mut nodes = nodes(2);
-    (nodes[0].weight, nodes[1].weight) = (f64::NAN, -1.0);
+    nodes[0].weight = f64::NAN;
+    nodes[1].weight = -1.0;
     assert_eq!(reads_per_node(ReadPolicy::Weighted, &nodes).iter().sum::<usize>(), 1000);
 }
 

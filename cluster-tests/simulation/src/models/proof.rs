@@ -92,7 +92,10 @@ impl World {
                     self.value = None;
                 }
             }
-            Action::Crash(at) => (self.nodes[at].run, self.may_lose) = (None, true),
+            Action::Crash(at) => {
+                self.nodes[at].run = None;
+                self.may_lose = true;
+            }
             Action::Leave(at) => {
                 self.nodes[at].run = None;
                 self.nodes[at].disk.stayed = self.current_runs();
@@ -111,8 +114,10 @@ impl World {
                 };
 
                 for node in self.nodes.iter_mut().filter(|node| node.run.is_some()) {
-                    (node.run, node.saved) = (None, self.value);
-                    (node.disk.snapshot, node.disk.stayed) = (Some(header.clone()), runs.clone());
+                    node.run = None;
+                    node.saved = self.value;
+                    node.disk.snapshot = Some(header.clone());
+                    node.disk.stayed = runs.clone();
                 }
             }
             Action::CrashAll => {
@@ -124,7 +129,8 @@ impl World {
 
         self.is_serving &= !self.current_runs().is_empty();
         for node in self.nodes.iter_mut().filter(|node| self.is_serving && node.run.is_some() && !self.forgets_runs) {
-            (node.disk.served, node.disk.stayed) = (node.run, Vec::new());
+            node.disk.served = node.run;
+            node.disk.stayed = Vec::new();
         }
     }
 
@@ -137,7 +143,8 @@ impl World {
         let claimant = &self.nodes[sources.claimant(0).expect("a node runs").0.id.0 as usize];
         let file = SnapshotFile { header: claimant.disk.snapshot.clone(), ..SnapshotFile::default() };
         self.loaded = may_serve_snapshot(&file, &Vec::from_iter(offers.values())).then_some(file);
-        (self.value, self.is_serving) = (self.loaded.as_ref().and(claimant.saved), true);
+        self.value = self.loaded.as_ref().and(claimant.saved);
+        self.is_serving = true;
     }
 
     /// Returns a sequence of actions that ends in an outdated value or a needless loss.
@@ -151,7 +158,8 @@ impl World {
                 return Some(("a needless loss", self.past));
             }
             self.truth += 1;
-            (self.value, self.loaded) = (Some(self.truth), None);
+            self.value = Some(self.truth);
+            self.loaded = None;
         }
 
         self.actions().into_iter().filter(|_| steps > 0).find_map(|action| {

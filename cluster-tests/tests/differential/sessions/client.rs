@@ -59,7 +59,10 @@ impl Client {
                 return true;
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
-            Err(_) => (self.received.is_closed, self.is_barrier_pending) = (true, false),
+            Err(_) => {
+                self.received.is_closed = true;
+                self.is_barrier_pending = false;
+            }
         }
         false
     }

@@ -115,7 +115,8 @@ impl ForwardEncoder {
 
     fn open_group(&mut self, buf: &mut Vec<u8>, request_options: RequestOptions, number: u64) {
         self.group_at = Some(buf.len());
-        (self.request_options, self.count) = (request_options, 0);
+        self.request_options = request_options;
+        self.count = 0;
 
         let has_reader = request_options.client == 0 && request_options.reader != 0;
         let client = if has_reader {

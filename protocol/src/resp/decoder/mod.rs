@@ -176,7 +176,8 @@ impl ReplyDecoder {
             };
 
             if let Some(value) = self.push_value(value) {
-                (self.reply_len, self.elements) = (0, 0);
+                self.reply_len = 0;
+                self.elements = 0;
                 return Ok(Decoded { consumed, value: Some(value) });
             }
         }

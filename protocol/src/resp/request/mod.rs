@@ -302,7 +302,8 @@ impl RequestParser {
             left -= 1;
         }
 
-        (place.pos, place.args_left) = (pos, left);
+        place.pos = pos;
+        place.args_left = left;
     }
 
     /// Stores the position in a request that the fast path could not finish.

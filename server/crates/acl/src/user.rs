@@ -51,7 +51,9 @@ impl User {
     /// A user that may do everything, without a password. The default user is created like this.
     pub fn unrestricted(name: &str) -> Self {
         let mut user = Self::new(name, true);
-        (user.is_on, user.accepts_any_password, user.root.all_keys) = (true, true, true);
+        user.is_on = true;
+        user.accepts_any_password = true;
+        user.root.all_keys = true;
         user.root.set_all_commands(true);
         user
     }

@@ -123,11 +123,14 @@ impl Timeline {
         for Sample { key, weight, .. } in self.samples.iter().filter(|sample| sample.load_ms.is_some()) {
             surplus -= rate_per_s / weight * (key.due_ms - last_ms) as f64 / 1000.0;
             if surplus <= 0.0 {
-                (surplus, from_ms) = (0.0, key.due_ms);
+                surplus = 0.0;
+                from_ms = key.due_ms;
             }
-            (surplus, last_ms) = (surplus + 1.0, key.due_ms);
+            surplus += 1.0;
+            last_ms = key.due_ms;
             if surplus >= best_surplus {
-                (best, best_surplus) = (Some(from_ms..=last_ms), surplus);
+                best = Some(from_ms..=last_ms);
+                best_surplus = surplus;
             }
         }
 

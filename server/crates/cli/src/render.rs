@@ -254,11 +254,16 @@ mod tests {
         for pod in &mut pods.members {
             pod.zone = "ap-southeast-2a".to_owned();
             pod.addrs.client = "10.244.100.100:6379".parse().unwrap();
-            (pod.slots_planned, pod.keys, pod.lag_ms) = (4096, Some(10_000_000), Some(10));
-            (pod.memory_bytes, pod.memory_bytes_max) = (Some(700 << 20), Some(768 << 20));
+            pod.slots_planned = 4096;
+            pod.keys = Some(10_000_000);
+            pod.lag_ms = Some(10);
+            pod.memory_bytes = Some(700 << 20);
+            pod.memory_bytes_max = Some(768 << 20);
         }
         pods.members[2].state = MemberState::Dead;
-        (pods.rebalancing.slots_left, pods.cluster_version, pods.upgrade_delay_ms) = (10_000, 1, Some(3_600_000));
+        pods.rebalancing.slots_left = 10_000;
+        pods.cluster_version = 1;
+        pods.upgrade_delay_ms = Some(3_600_000);
 
         for name_len in 1..=56 {
             for (pod, letter) in pods.members.iter_mut().zip(["a", "b", "c"]) {
@@ -309,7 +314,8 @@ mod tests {
         trouble.has_majority = false;
         trouble.members[2].state = MemberState::Dead;
         trouble.headroom_bytes = Some(-1024);
-        (trouble.takeovers.firm, trouble.takeovers.cold) = (5, 3);
+        trouble.takeovers.firm = 5;
+        trouble.takeovers.cold = 3;
         let text = status(&trouble);
         for line in
             ["NO QUORUM", "5460 of 16384 slots have no live owner", "5 slots, 3 of them empty", "short by 1.00K"]

@@ -206,6 +206,7 @@ impl Network {
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow_ms.clear();
-        (self.loss, self.disorder) = (0, 0);
+        self.loss = 0;
+        self.disorder = 0;
     }
 }

@@ -329,7 +329,8 @@ mod tests {
     fn advertised_ports_keep_their_distances() {
         let mut settings = settings_listening_on("0.0.0.0:6379");
         settings.cluster.advertise = "host".to_owned();
-        (settings.cluster.advertised_ip, settings.cluster.advertised_port) = (Some([10, 1, 2, 3].into()), Some(7001));
+        settings.cluster.advertised_ip = Some([10, 1, 2, 3].into());
+        settings.cluster.advertised_port = Some(7001);
         let ports = |settings: &Settings| {
             [6379, 7379, 16379].map(|port| settings.advertised_addr(([0, 0, 0, 0], port).into()).port())
         };

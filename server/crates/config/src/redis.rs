@@ -75,7 +75,8 @@ impl CommandLine {
             add_or_expand_include(directive, base, 0, &mut directives)?;
         }
 
-        (settings.maxmemory_policy, settings.ttl_jitter_percent) = (EvictionPolicy::NoEviction, 0);
+        settings.maxmemory_policy = EvictionPolicy::NoEviction;
+        settings.ttl_jitter_percent = 0;
         settings.snapshots.points = DEFAULT_SAVE_POINTS.to_vec();
         settings.listen = parameters::read_bind("* -::*", &settings.listen).unwrap_or_default();
 

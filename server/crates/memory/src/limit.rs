@@ -75,7 +75,8 @@ impl Limit {
         if bytes != self.maxmemory_bytes {
             self.is_lowering_limit = self.maxmemory_bytes == 0 || bytes < self.maxmemory_bytes;
             self.maxmemory_bytes = bytes;
-            (self.excess_bytes, self.bonus_bytes) = (0, 0);
+            self.excess_bytes = 0;
+            self.bonus_bytes = 0;
             self.tolerated_bytes = self.resident_bytes.max(self.tolerated_bytes_min());
         }
     }
@@ -96,7 +97,8 @@ impl Limit {
     /// evicting for a lowered `maxmemory`.
     pub(super) fn grant_rebalance_bonus(&mut self, used_bytes: u64) {
         if used_bytes > self.maxmemory_bytes / 4 * 3 && !self.is_lowering_limit {
-            (self.bonus_bytes, self.bonus_ticks) = (REBALANCE_BONUS_BYTES, REBALANCE_BONUS_TICKS);
+            self.bonus_bytes = REBALANCE_BONUS_BYTES;
+            self.bonus_ticks = REBALANCE_BONUS_TICKS;
         }
     }
 

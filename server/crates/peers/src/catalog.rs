@@ -234,7 +234,8 @@ impl Catalog {
         let own = catalog_items_in_settings(settings);
         let has_other_password = own.get(&default_user_key()) != self.own.get(&default_user_key());
         self.had_password |= contains_item(&self.configured, &default_user_key());
-        (self.own, self.configured) = (own, explicitly_configured_items(settings));
+        self.own = own;
+        self.configured = explicitly_configured_items(settings);
         if has_other_password {
             self.started_ms = now_ms;
         }

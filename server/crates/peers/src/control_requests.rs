@@ -102,7 +102,8 @@ impl ControlRequests {
     /// Records this node's run and the live members, if the node is in a cluster.
     pub fn update_members(&self, run: Option<NodeRun>, live: Vec<NodeRun>) {
         if let Some((_, me, members)) = &mut *self.membership.lock() {
-            (*me, *members) = (run, live);
+            *me = run;
+            *members = live;
         }
     }
 

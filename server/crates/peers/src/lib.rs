@@ -120,13 +120,15 @@ impl Cluster {
     pub fn standalone_status(&self, settings: &Settings) -> ClusterStatus {
         let name = settings.cluster.name.clone();
         let mut status = ClusterStatus::standalone(&self.identity, settings.node_name(), own_addrs(settings), name);
-        (status.replicas, status.cluster_version) = (settings.cluster.replicas, settings.cluster.version);
+        status.replicas = settings.cluster.replicas;
+        status.cluster_version = settings.cluster.version;
         status.write_acks = settings.cluster.write_acks;
         status.problems = self.problems.list();
         let growth = || self.problems.obstacles.growth(settings, !self.routing.is_clustered());
         status.growth = self.routing.is_alone().then(growth);
         for me in &mut status.members {
-            (me.weight, me.zone) = (settings.cluster.weight.unwrap_or(WEIGHT_ONE), settings.cluster.zone.clone());
+            me.weight = settings.cluster.weight.unwrap_or(WEIGHT_ONE);
+            me.zone = settings.cluster.zone.clone();
             me.hostname = settings.advertised_hostname().map(str::to_owned);
         }
         status

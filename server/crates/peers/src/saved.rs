@@ -134,7 +134,8 @@ impl SavedCluster {
         // Mark a member that was forgotten after `forget-after` as having left, as `rondache forget` does. Otherwise it
         // would count towards the quorum again after a restart of the cluster.
         for SavedMember { info, .. } in former.iter_mut().filter(|old| !old.info.is_leaving) {
-            (info.is_leaving, info.version) = (true, info.version.saturating_add(1));
+            info.is_leaving = true;
+            info.version = info.version.saturating_add(1);
         }
 
         members.append(&mut former);
@@ -172,7 +173,9 @@ pub async fn keep_file_updated(
             // A newer member has this node's directory id, so the directory is shared or was copied. Choose a new id,
             // or the cluster would mistake that member for a restart of this node.
             let dir_id = Some(fastrand::u64(..));
-            (me.dir_id, saved.dir_id, written) = (dir_id, dir_id, None);
+            me.dir_id = dir_id;
+            saved.dir_id = dir_id;
+            written = None;
             net.update_own_info(move |me| me.dir_id = dir_id).await;
         }
 

@@ -269,7 +269,8 @@ impl SharedCatalog {
     /// Updates the quorum and the state per member after a membership change.
     pub fn on_view_change(&self, view: &View) {
         let mut state = self.state.lock();
-        (state.quorum, state.live) = (view.quorum_population() / 2 + 1, view.live().count());
+        state.quorum = view.quorum_population() / 2 + 1;
+        state.live = view.live().count();
         state.version_max_of_half = version::highest_version_supported_by_half(view);
         state.answers.retain(|member, _| view.is_alive(member));
         let met = |member| (member, state.first_seen_ms.get(&member).copied().unwrap_or_else(clock::boot_ms));

@@ -68,7 +68,8 @@ impl UpgradeTimer {
         if !have_stayed || now_ms - self.checked_ms > FREEZE_DETECTION_GAP_MS {
             self.since_ms = now_ms;
         }
-        (self.members, self.checked_ms) = (view.live().map(|member| member.info.identity).collect(), now_ms);
+        self.members = view.live().map(|member| member.info.identity).collect();
+        self.checked_ms = now_ms;
         (now_ms - self.since_ms >= delay_ms?).then_some(common)
     }
 }

@@ -339,7 +339,8 @@ impl Libraries {
         let version = self.version.load(Ordering::Acquire);
         CACHED_LIBRARIES.with_borrow_mut(|(seen, set)| {
             if *seen != version {
-                (*seen, *set) = (version, self.all());
+                *seen = version;
+                *set = self.all();
             }
             set.functions.get(name.as_str()).cloned()
         })

@@ -175,9 +175,11 @@ mod tests {
         assert_eq!(diagnose_cluster(&status), []);
 
         for (member, (skew_ms, limit)) in status.members.iter_mut().zip([(0, 0), (-900, 100), (900, 100)]) {
-            (member.clock_skew_ms, member.memory_bytes_max) = (Some(skew_ms), Some(limit));
+            member.clock_skew_ms = Some(skew_ms);
+            member.memory_bytes_max = Some(limit);
         }
-        (status.members[0].lag_ms, status.headroom_bytes) = (Some(9_000), Some(-1024));
+        status.members[0].lag_ms = Some(9_000);
+        status.headroom_bytes = Some(-1024);
 
         assert_eq!(
             Vec::from_iter(diagnose_cluster(&status).into_iter().map(|problem| problem.what)),

@@ -138,7 +138,8 @@ impl Keyspace<'_> {
                     OnForeignSlot::Skip => at = after,
                 }
             } else if locked.db(db).is_none_or(|db| db.slot_key_count(slot) == 0) {
-                (at, budget.buckets) = (after, budget.buckets - 1);
+                at = after;
+                budget.buckets -= 1;
             } else {
                 let from = ShardCursor { shard, position: at.position };
                 let next = self.scan_chunk(from, ShardSlots::single(slot), &mut budget, &mut visit);

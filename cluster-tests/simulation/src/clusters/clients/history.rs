@@ -365,7 +365,8 @@ impl History {
             return Err(format!("a client has cached {cached:?} for {subject:?}, which is {:?}", read(*subject)));
         }
 
-        (self.operations, self.ended) = (next, BTreeMap::from([(0, Duration::ZERO)]));
+        self.operations = next;
+        self.ended = BTreeMap::from([(0, Duration::ZERO)]);
         self.absences.clear();
         self.queues = Queues { pushed: left.iter().copied().collect(), ..Queues::default() };
         Ok(())
@@ -399,7 +400,8 @@ impl History {
     /// Whether a read has seen a write that was still unacknowledged at the slot's next failover, which may have undone
     /// it.
     fn read_may_be_undone_by_failover(&self, slot: u16, read: &Operation, operations: &[Operation]) -> bool {
-        let (Action::Read(found), Some(seen)) = (read.action, read.returned) else { return false };
+        let Action::Read(found) = read.action else { return false };
+        let Some(seen) = read.returned else { return false };
         let has_made_it = |action: Action| match action {
             Action::Write(value) => found == Some(value),
             // Any value may stem from an increment, even if the increment returned another one. The read may have seen

@@ -68,7 +68,8 @@ impl Application for LookAside {
             None if self.is_writing && random.u8(..12) == 0 => {
                 let slot = random.choice(SLOTS.into_iter().skip(client).step_by(WRITERS))?;
                 let row = self.rows.entry(slot).or_default();
-                (row.version, row.written_ms) = (row.version + 1, None);
+                row.version += 1;
+                row.written_ms = None;
                 if self.allows_concurrent_loads && random.bool() {
                     ClientRequest::Set(CheckedKey::hot(slot), row.version)
                 } else {

@@ -59,7 +59,8 @@ impl SimNode {
     }
 
     pub(in crate::clusters) fn assign_wire_to_stream(&mut self, at: usize, wire: u64) {
-        (self.streams.feeding[at].wire, self.streams.feeding[at].has_resumed) = (Some(wire), false);
+        self.streams.feeding[at].wire = Some(wire);
+        self.streams.feeding[at].has_resumed = false;
     }
 
     /// Accepts another node's replication stream on the simulated connection `wire`. Returns the bytes to send first.
@@ -114,7 +115,8 @@ impl SimNode {
     pub(in crate::clusters) fn on_stream_broken(&mut self, now: Now, wire: u64) {
         self.streams.applying.remove(&wire);
         if let Some(feeding) = self.streams.feeding.iter_mut().find(|feeding| feeding.wire == Some(wire)) {
-            (feeding.wire, feeding.redial_ms) = (None, now.ms + REDIAL_DELAY_MS);
+            feeding.wire = None;
+            feeding.redial_ms = now.ms + REDIAL_DELAY_MS;
         }
     }
 

@@ -314,6 +314,7 @@ impl World {
         let thin = std::mem::take(&mut self.wires.stream_bytes_per_s);
         self.wires.streams_from(|host| thin.contains_key(&host)).into_iter().for_each(|wire| self.break_wire(wire));
         self.hosts.iter_mut().for_each(|host| host.stop_and_run_ms = None);
-        (self.host_without_coordinator_messages, self.host_with_stuck_rows) = (None, None);
+        self.host_without_coordinator_messages = None;
+        self.host_with_stuck_rows = None;
     }
 }

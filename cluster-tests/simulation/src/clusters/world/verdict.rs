@@ -144,7 +144,8 @@ impl World {
 
         self.add_to_trace(&("checked", promise));
         self.reached.insert(CoveragePoint::Checked(promise));
-        (self.history, self.faults) = (history, Faults::with_node_count(self.nodes().count()));
+        self.history = history;
+        self.faults = Faults::with_node_count(self.nodes().count());
         self.write_canary_keys();
         self.set_clients_running(true);
     }
@@ -167,7 +168,8 @@ impl World {
     /// Checks that no epoch of a slot has two owners. Adds new failovers to the history: they are recognised by the new
     /// owner's provisional claim.
     fn check_table_if_changed(&mut self, host: usize) {
-        let (Some(node), now) = (&self.hosts[host].node, self.now()) else { return };
+        let Some(node) = &self.hosts[host].node else { return };
+        let now = self.now();
         let table = node.coordinator().table();
         if self.checks.table_digests.insert(node.identity, table.digest()) == Some(table.digest()) {
             return;
@@ -179,7 +181,8 @@ impl World {
             self.faults.has_cut && failed.any(|lagging| lagging.with(node.identity.id) == lagging);
 
         for slot in 0..self.options.slots {
-            let (Some(owner), epoch) = (table.owner(slot), table.epoch(slot)) else { continue };
+            let Some(owner) = table.owner(slot) else { continue };
+            let epoch = table.epoch(slot);
             let before = *self.checks.firm.entry((slot, epoch)).or_insert(owner);
             if before != owner {
                 self.fail(&format!("slot {slot} has two owners in epoch {epoch}: {before:?} and {owner:?}"));
@@ -366,8 +369,10 @@ impl World {
         for slot in 0..self.options.slots {
             let key = format!("{}ttl", hash_tag_of(slot));
             let run = |name: &str| self.owner_of_tag(slot).run_in_new_session(&format!("{name} {key}"));
-            let (Some(value), Value::Integer(deadline_ms)) = (number_in_read_reply(&run("GET")), run("PEXPIRETIME"))
-            else {
+            let Some(value) = number_in_read_reply(&run("GET")) else {
+                continue;
+            };
+            let Value::Integer(deadline_ms) = run("PEXPIRETIME") else {
                 continue;
             };
 

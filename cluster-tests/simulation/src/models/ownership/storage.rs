@@ -142,7 +142,8 @@ impl ModelStorage {
     }
 
     fn apply_and_replicate(&mut self, value: Value, kind: Kind, sent: &mut OutgoingRecords) {
-        (self.value, self.list.at.seq) = (value, self.list.at.seq + 1);
+        self.value = value;
+        self.list.at.seq += 1;
         sent.extend(self.links.iter().map(|(to, _)| (*to, Record::Effect { at: self.list.at, value, kind })));
     }
 
@@ -153,7 +154,10 @@ impl ModelStorage {
 
     fn discard(&mut self) {
         if self.data != Data::Own {
-            (self.data, self.value, self.has_old, self.is_sealed) = (Data::Nothing, None, false, false);
+            self.data = Data::Nothing;
+            self.value = None;
+            self.has_old = false;
+            self.is_sealed = false;
             self.list = ChangeList::default();
         }
     }
@@ -196,7 +200,8 @@ impl ModelStorage {
 
         let is_flushed = matches!(start, EpochStartData::Empty | EpochStartData::WholeDatabase);
         if is_flushed {
-            (self.value, self.has_old) = (None, self.has_old && start == EpochStartData::WholeDatabase);
+            self.value = None;
+            self.has_old = self.has_old && start == EpochStartData::WholeDatabase;
         }
         if data != Data::Own {
             self.confirmed = self.confirmed.map(|_| before.seq);
@@ -208,7 +213,10 @@ impl ModelStorage {
             self.list.complete_from = self.list.at.seq;
         }
 
-        (self.data, self.is_parked, self.is_sealed, self.epoch_min) = (Data::Own, false, false, epoch);
+        self.data = Data::Own;
+        self.is_parked = false;
+        self.is_sealed = false;
+        self.epoch_min = epoch;
         self.links = replicas.iter().map(|to| (*to, true)).collect();
         sent.extend(replicas.iter().map(|to| (*to, Record::Lead { epoch, before })));
     }
@@ -217,13 +225,15 @@ impl ModelStorage {
         self.stop_replicating_where(|(_, is_listed)| !is_listed, sent);
         self.links.clear();
         let is_coming = !self.is_listed && self.list.at.epoch >= epoch;
-        (self.epoch_min, self.is_listed) = (epoch, self.is_listed || is_replica);
+        self.epoch_min = epoch;
+        self.is_listed = self.is_listed || is_replica;
         match self.data {
             Data::Own => self.data = if is_replica && self.is_parked { Data::Whole } else { Data::Behind },
             _ if !is_replica && !is_coming => self.mark_out_of_sync(),
             _ => {}
         }
-        (self.is_parked, self.is_sealed) = (false, self.is_sealed && self.data == Data::Behind);
+        self.is_parked = false;
+        self.is_sealed = self.is_sealed && self.data == Data::Behind;
     }
 
     pub(super) fn execute_order(&mut self, order: Order, now: u32, sent: &mut OutgoingRecords) {
@@ -264,7 +274,10 @@ impl ModelStorage {
                 sent.extend(self.links.iter().map(|(to, _)| (*to, Record::Marker { epoch: mine.at.epoch })));
             }
             Order::Unpark => self.is_parked = false,
-            Order::Yield if is_own => (self.is_parked, self.is_sealed) = (true, true),
+            Order::Yield if is_own => {
+                self.is_parked = true;
+                self.is_sealed = true;
+            }
             Order::Fill(_) | Order::Merge(_) | Order::Admit { .. } | Order::Park | Order::Yield => {}
         }
     }
@@ -277,7 +290,8 @@ impl ModelStorage {
 
         let epoch = match record {
             Record::Effect { at, value, kind } if is_whole && follows(at.epoch) && at.seq == mine.seq + 1 => {
-                (self.value, self.list.at) = (value, at);
+                self.value = value;
+                self.list.at = at;
                 if kind != Kind::Absent {
                     self.record_change(at.seq, now, kind);
                 }
@@ -296,12 +310,15 @@ impl ModelStorage {
                 self.has_old &= rejoin.is_some();
                 self.events.extend(rejoin.map(|rejoin| Event::Admitted(rejoin.2)));
                 self.list = ChangeList { history, at, complete_from: at.seq, ..ChangeList::default() };
-                (self.data, self.is_listed, self.epoch_min) = (Data::Part, false, self.epoch_min.min(at.epoch));
+                self.data = Data::Part;
+                self.is_listed = false;
+                self.epoch_min = self.epoch_min.min(at.epoch);
                 self.links.clear();
                 return None;
             }
             Record::FillEnd { at, value, has_old } if self.data == Data::Part && at == mine => {
-                (self.data, self.value) = (Data::Whole, value.unwrap_or(self.value));
+                self.data = Data::Whole;
+                self.value = value.unwrap_or(self.value);
                 self.has_old = has_old.unwrap_or(self.has_old);
                 return Some(Record::Applied { at, event: Some(Event::Synced { epoch: at.epoch, to: me }) });
             }

@@ -140,7 +140,8 @@ impl World {
 
         let first = &mut world.nodes[0];
         first.storage.execute_order(first.slot.become_first_owner(&row), 0, &mut Vec::new());
-        (first.storage.value, first.storage.has_old) = (Some(0), true);
+        first.storage.value = Some(0);
+        first.storage.has_old = true;
         world.run_until_stable(&Config { planted: None, ..*config });
         world
     }
@@ -433,7 +434,8 @@ impl World {
                 if let Some(confirmed) = storage.confirmed.as_mut().filter(|_| counts) {
                     *confirmed = at.seq.max(*confirmed);
                     for write in self.writes.iter_mut().filter(|write| write.executor == to && write.at == at) {
-                        (write.acknowledged, write.witnesses) = (Some(now as u8), write.witnesses | 1 << from);
+                        write.acknowledged = Some(now as u8);
+                        write.witnesses |= 1 << from;
                     }
                 }
             }

@@ -171,10 +171,22 @@ fn parse_selector(rules: &[u8], all_channels: bool) -> Result<Selector, RuleErro
 /// Applies a rule about keys, channels, commands or databases.
 fn apply_selector_rule(selector: &mut Selector, rule: &str) -> Result<(), RuleError> {
     match rule.to_ascii_lowercase().as_str() {
-        "allkeys" | "~*" => (selector.all_keys, selector.keys) = (true, Vec::new()),
-        "resetkeys" => (selector.all_keys, selector.keys) = (false, Vec::new()),
-        "allchannels" | "&*" => (selector.all_channels, selector.channels) = (true, Vec::new()),
-        "resetchannels" => (selector.all_channels, selector.channels) = (false, Vec::new()),
+        "allkeys" | "~*" => {
+            selector.all_keys = true;
+            selector.keys = Vec::new();
+        }
+        "resetkeys" => {
+            selector.all_keys = false;
+            selector.keys = Vec::new();
+        }
+        "allchannels" | "&*" => {
+            selector.all_channels = true;
+            selector.channels = Vec::new();
+        }
+        "resetchannels" => {
+            selector.all_channels = false;
+            selector.channels = Vec::new();
+        }
         "allcommands" | "+@all" => selector.set_all_commands(true),
         "nocommands" | "-@all" => selector.set_all_commands(false),
         "alldbs" => selector.databases = AllowedDatabases::All,
@@ -232,7 +244,8 @@ fn add_key_pattern(selector: &mut Selector, rights: KeyRights, pattern: &str) ->
         None => selector.keys.push(KeyPattern { rights, pattern: Pattern::new(pattern) }),
     }
     if selector.keys.iter().any(|known| known.pattern.matches_everything() && known.rights.is_all()) {
-        (selector.all_keys, selector.keys) = (true, Vec::new());
+        selector.all_keys = true;
+        selector.keys = Vec::new();
     }
     Ok(())
 }

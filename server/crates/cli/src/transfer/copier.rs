@@ -188,7 +188,8 @@ impl<'a> Copier<'a> {
             };
             let (some, rest) = keys.split_at(keys.iter().position(fills).map_or(keys.len(), |last| last + 1));
             self.throttle_for_compression(bytes);
-            (written, keys) = (written + self.write_keys_in_one_pipeline(db, some)?, rest);
+            written += self.write_keys_in_one_pipeline(db, some)?;
+            keys = rest;
         }
         Ok(written)
     }
@@ -598,10 +599,12 @@ fn read_rdb_in_batches(
 
         if !batch.is_empty() && (*db != batch_db || batch.len() >= BATCH_KEYS || bytes >= BATCH_BYTES) {
             visit(batch_db, &std::mem::take(&mut batch))?;
-            (bytes, now_ms) = (0, clock::unix_ms());
+            bytes = 0;
+            now_ms = clock::unix_ms();
         }
 
-        (batch_db, bytes) = (*db, bytes + payload.len());
+        batch_db = *db;
+        bytes += payload.len();
         let key = Bytes::copy_from_slice(key);
         let deadline_ms = deadline_ms.unwrap_or(0);
         batch.push(DumpedKey { key, payload: Some(payload.into()), deadline_ms });

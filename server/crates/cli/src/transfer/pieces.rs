@@ -141,7 +141,8 @@ impl Reader<'_> {
             };
 
             read.extend_from_slice(&piece[end..]);
-            (next, dropped) = (from + piece.len(), 0);
+            next = from + piece.len();
+            dropped = 0;
             if next < to {
                 let mut list = List::new();
                 read.iter().for_each(|element| list.push_back(bytes(element), &self.limits));
@@ -262,7 +263,8 @@ impl Reader<'_> {
         let last = id(field(&info, "last-generated-id"));
         self.count = 1;
         self.rows("XRANGE", &[], last, |id, row| log.append(id, pairs(items(item(row, 1))), limit))?;
-        (log.last_id, log.max_removed_id) = (last, id(field(&info, "max-deleted-entry-id")));
+        log.last_id = last;
+        log.max_removed_id = id(field(&info, "max-deleted-entry-id"));
         log.added = number(field(&info, "entries-added")).unwrap_or(0).max(log.len() as u64);
         Ok(stream)
     }

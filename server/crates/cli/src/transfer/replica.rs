@@ -307,7 +307,8 @@ impl Replica<'_, '_> {
     }
 
     fn handle_stream_command(&mut self, words: &[Bytes], len: u64, batch: &mut Batch) -> Result<()> {
-        let (Some(position), Some(name)) = (&mut self.position, words.first()) else { return Ok(()) };
+        let Some(position) = &mut self.position else { return Ok(()) };
+        let Some(name) = words.first() else { return Ok(()) };
         let name = String::from_utf8_lossy(name).to_ascii_lowercase();
         let number = |at: usize| words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<usize>().ok());
 

@@ -378,7 +378,8 @@ impl Coordinator {
 
     /// Sets what happens without a quorum, and how many replicas must confirm a write.
     pub fn set_write_policy(&mut self, policy: PartitionPolicy, write_acks: usize) {
-        (self.settings.policy, self.settings.write_acks) = (policy, write_acks);
+        self.settings.policy = policy;
+        self.settings.write_acks = write_acks;
     }
 
     fn owns(&self, slot: u16) -> bool {

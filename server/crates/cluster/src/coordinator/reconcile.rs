@@ -345,7 +345,8 @@ impl Coordinator {
             && io.now_ms >= self.reconcile.replicate_without_quorum_at_ms;
         let copies_without_quorum = !self.members.has_quorum() && may_copy;
         if unreachable != self.reconcile.unreachable || copies_without_quorum != self.reconcile.copies_without_quorum {
-            (self.reconcile.unreachable, self.reconcile.copies_without_quorum) = (unreachable, copies_without_quorum);
+            self.reconcile.unreachable = unreachable;
+            self.reconcile.copies_without_quorum = copies_without_quorum;
             self.enqueue_all_owned_slots();
         }
     }

@@ -39,7 +39,9 @@ impl FreezeRecovery {
     /// Restarts the wait for the members' replies after a freeze. A member that has just come back may be able to
     /// confirm that this node's data is current.
     pub(super) fn restart_witness_wait(&mut self, now_ms: u64) {
-        (self.began_ms, self.due_ms, self.witnesses.is_overdue) = (Some(now_ms), now_ms, false);
+        self.began_ms = Some(now_ms);
+        self.due_ms = now_ms;
+        self.witnesses.is_overdue = false;
     }
 }
 

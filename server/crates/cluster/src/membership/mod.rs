@@ -331,7 +331,8 @@ impl Membership {
             && generation == self.me.identity.generation
             && version > self.me.version
         {
-            (self.me.version, self.is_stale) = (version.saturating_add(1), true);
+            self.me.version = version.saturating_add(1);
+            self.is_stale = true;
             self.broadcast(&GossipItem::Info(self.me.clone()));
         }
 

@@ -396,7 +396,8 @@ impl Step<'_> {
             Input::Event(_) => {}
             Input::Timer(0) => self.ask_owner_about_stray_copy(),
             Input::Thaw => {
-                (self.slot.lacks_proof, self.slot.was_waiting_at_freeze) = (true, self.slot.awaits_other_nodes())
+                self.slot.lacks_proof = true;
+                self.slot.was_waiting_at_freeze = self.slot.awaits_other_nodes();
             }
             Input::Members => self.on_members_changed(),
             Input::Timer(elapsed_ms) => {
@@ -543,7 +544,8 @@ impl Step<'_> {
 
     /// Resets the slot's waiting time and retry timer, so that the next `Message::Ask` is sent at once.
     fn restart_wait(&mut self) {
-        (self.slot.waited_ms, self.slot.has_timer) = (0, false);
+        self.slot.waited_ms = 0;
+        self.slot.has_timer = false;
     }
 
     fn set_role(&mut self, role: Role) {

@@ -75,7 +75,8 @@ impl Step<'_> {
         })));
 
         let sent = self.slot.sent_changes.take().filter(|_| !self.data.is_some_and(Data::has_own_changes));
-        (*self.row, self.data) = (row, Some(Data::Own));
+        *self.row = row;
+        self.data = Some(Data::Own);
         self.slot.lacks_proof &= start == EpochStartData::Continued;
         self.update_whether_acks_count();
 
@@ -373,7 +374,9 @@ impl Step<'_> {
             self.change_row(|row| row.claim = Claim::firm(row.claim.firm.saturating_add(1)));
         }
         let owner = self.owner_state_mut();
-        (owner.is_confirmed, owner.is_claimant, owner.answers) = (yields, false, Vec::new());
+        owner.is_confirmed = yields;
+        owner.is_claimant = false;
+        owner.answers = Vec::new();
     }
 
     /// The nodes to ask for their state of the slot. With an empty list the slot waits without asking, and only the

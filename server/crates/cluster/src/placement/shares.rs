@@ -55,7 +55,8 @@ pub(super) fn shares(weights: &[u32], rounds: usize) -> Vec<ShareThresholds> {
         if total * weight >= slots * sum {
             shares[node] = ShareThresholds::new(slots, 1, 1);
             // This node holds every slot. The lighter nodes share the rest.
-            (total, sum) = (total.saturating_sub(slots), (sum - weight).max(1));
+            total = total.saturating_sub(slots);
+            sum = (sum - weight).max(1);
         } else {
             shares[node] = ShareThresholds::new(total, weight, sum);
         }

@@ -59,7 +59,8 @@ proptest! {
 
     #[test]
     fn winning_is_transitive(mut a in any_row(), mut b in any_row(), c in any_row()) {
-        (a.slot, b.slot) = (c.slot, c.slot);
+        a.slot = c.slot;
+        b.slot = c.slot;
         if supersedes(&a, &b) && supersedes(&b, &c) {
             prop_assert!(supersedes(&a, &c));
         }

@@ -49,7 +49,9 @@ pub(super) fn read_advertise(cluster: &mut ClusterSettings, text: &str) -> Resul
         _ => {}
     }
 
-    (cluster.advertise, cluster.advertised_port, cluster.advertised_bus_port) = (host, port, bus_port);
+    cluster.advertise = host;
+    cluster.advertised_port = port;
+    cluster.advertised_bus_port = bus_port;
     Ok(())
 }
 

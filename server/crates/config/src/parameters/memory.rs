@@ -77,7 +77,10 @@ pub(super) const PARAMETERS: &[Parameter] = &[
         "keep",
         ValueFormat::Text("databases and prefixes, separated by blanks"),
         Settings::keep_text,
-        |s, text| read_keep_setting(text).map(|keep| (s.shield.keep, s.keep) = (keep.clone(), keep)),
+        |s, text| read_keep_setting(text).map(|keep| {
+            s.shield.keep = keep.clone();
+            s.keep = keep;
+        }),
         "The keys that are [never evicted](memory.md#kept-keys): `8-9 session:`. Numbers and ranges are databases. Any \
          other word is a prefix of keys, in every database. Kept keys still expire, without jitter, and may fill half \
          of `maxmemory`.",

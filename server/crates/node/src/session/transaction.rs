@@ -110,7 +110,8 @@ pub fn discard_queue(session: &mut Session) {
     session.transaction = None;
     session.update_is_plain();
     let mut facts = session.client.facts();
-    (facts.queued, facts.queued_bytes) = (None, 0);
+    facts.queued = None;
+    facts.queued_bytes = 0;
 }
 
 impl Transaction {

@@ -36,7 +36,8 @@ impl Node {
     pub fn cluster_status_with_own_stats(&self, keys: u64) -> ClusterStatus {
         let mut status = ClusterStatus::clone(&self.cluster_status());
         let present = self.cluster.standalone_status(&self.settings.load());
-        (status.problems, status.growth) = (present.problems, present.growth);
+        status.problems = present.problems;
+        status.growth = present.growth;
         status.evicts = self.memory.evicts();
 
         status.hints.extend(self.settings.load().shield.iter().flat_map(shield_hints::of_rule));

@@ -132,7 +132,9 @@ mod tests {
         let path = file.path().display().to_string();
         let mut old = Settings::default();
         old.tls.is_for_admin = true;
-        (old.tls.cert_file, old.tls.key_file, old.tls.ca_cert_file) = (path.clone(), path.clone(), path);
+        old.tls.cert_file = path.clone();
+        old.tls.key_file = path.clone();
+        old.tls.ca_cert_file = path;
         let mut new = old.clone();
         new.tls.prefers_own_ciphers = true;
 

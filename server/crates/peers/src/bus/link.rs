@@ -47,7 +47,8 @@ pub(super) async fn run(mut link: Link) {
         let others = link.view.borrow().bus_addrs_except(&[link.to, link.credentials.identity()]);
         match dial_member(addr, &link.credentials, Purpose::Control, link.to, others).await {
             Ok((stream, _)) => {
-                (pause, is_reported) = (RECONNECT_BACKOFF_MIN, false);
+                pause = RECONNECT_BACKOFF_MIN;
+                is_reported = false;
                 match link.send_queued_frames(stream).await {
                     Ok(()) => return,
                     Err(error) if error.kind() == io::ErrorKind::TimedOut => {

@@ -194,7 +194,8 @@ impl Reachability {
 
 impl MemberReachability {
     fn mark_reachable(&mut self, path: ConnectOutcome) {
-        (self.is_unreachable, self.gossiped, self.relayed) =
-            (false, None, (path == ConnectOutcome::Relayed).then(Instant::now));
+        self.is_unreachable = false;
+        self.gossiped = None;
+        self.relayed = (path == ConnectOutcome::Relayed).then(Instant::now);
     }
 }

@@ -69,10 +69,13 @@ impl Sockets {
         if settings.has_plain_port {
             settings.listen = plain.main;
         }
-        (settings.cluster.redirect_listen, settings.cluster.replica_listen) = (plain.redirect, plain.replica);
+        settings.cluster.redirect_listen = plain.redirect;
+        settings.cluster.replica_listen = plain.replica;
         settings.tls.listen = tls.main;
-        (settings.tls.redirect_listen, settings.tls.replica_listen) = (tls.redirect, tls.replica);
-        (settings.cluster.admin_listen, settings.cluster.bus_listen) = (admin_addrs, vec![bus_addr]);
+        settings.tls.redirect_listen = tls.redirect;
+        settings.tls.replica_listen = tls.replica;
+        settings.cluster.admin_listen = admin_addrs;
+        settings.cluster.bus_listen = vec![bus_addr];
 
         Ok((Self { clients, admin }, bus))
     }

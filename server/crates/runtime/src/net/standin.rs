@@ -212,7 +212,8 @@ fn reply_during_busy_script(
         ReplyWriter::new(out, version).error(refusal.to_string());
     } else if effect == ConnectionEffect::Queues || is_for_operators && !was_open {
         let mut session = Session::stand_in_for_client(client.clone(), &node.settings.load().users);
-        (session.resp, session.transaction) = (version, was_open.then(Box::<Transaction>::default));
+        session.resp = version;
+        session.transaction = was_open.then(Box::<Transaction>::default);
         session.update_is_plain();
         execute_request(node, &mut session, request, out);
     } else {

@@ -320,7 +320,8 @@ impl State {
                 Ok(_) => return Err(io::ErrorKind::InvalidData.into()),
                 Err(error) => {
                     self.encode_alert();
-                    (self.has_ended, self.is_broken) = (true, true);
+                    self.has_ended = true;
+                    self.is_broken = true;
                     return Err(invalid_data_error(error));
                 }
             }

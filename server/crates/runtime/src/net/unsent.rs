@@ -118,7 +118,8 @@ impl Unsent {
         if self.is_empty() {
             self.strings.clear();
             self.bytes.clear();
-            (self.sent, self.string_sent) = (0, 0);
+            self.sent = 0;
+            self.string_sent = 0;
             self.bytes.shrink_to(RETAINED_BYTE_CAPACITY);
             self.strings.shrink_to(RETAINED_STRING_CAPACITY);
             return;

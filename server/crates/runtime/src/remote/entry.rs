@@ -468,7 +468,8 @@ fn end_turn_if_over(remote: &mut RemoteBatch, began: Instant) -> bool {
 
 /// Whether the requests at the indexes `before` and `after` can run in one call of `run_local_batch`.
 fn can_share_batch(remote: &RemoteBatch, before: usize, after: usize) -> bool {
-    let (Some(before), Some(after)) = (remote.items.get(before), remote.items.get(after)) else { return false };
+    let Some(before) = remote.items.get(before) else { return false };
+    let Some(after) = remote.items.get(after) else { return false };
     before.request.end == after.request.start
         && before.request_options == after.request_options
         && before.number + 1 == after.number

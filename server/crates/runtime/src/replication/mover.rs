@@ -130,7 +130,8 @@ impl Mover {
             return;
         }
 
-        (self.next_check_ms, self.check_count) = (boot_ms + CHECK_INTERVAL_MS, self.check_count + 1);
+        self.next_check_ms = boot_ms + CHECK_INTERVAL_MS;
+        self.check_count += 1;
         self.replication.check_for_lost_replicas(slots);
         if self.check_count.is_multiple_of(CHECKS_PER_REPLICA_CLEANUP) || self.replication.node.activity.is_idle() {
             self.replication.drop_abandoned_replicas();

@@ -250,7 +250,8 @@ impl CompressionFamilies {
         family.expected_percent = (if is_better { new_len } else { old_len } * 115).div_ceil(plain_len);
         family.pause_ms =
             if is_better { 0 } else { family.pause_ms * 4 }.clamp(RETRAIN_BACKOFF_MS.start, RETRAIN_BACKOFF_MS.end);
-        (family.trained_ms, family.excess_bytes) = (now_ms, 0);
+        family.trained_ms = now_ms;
+        family.excess_bytes = 0;
         if is_better && let Some(old) = std::mem::replace(&mut family.encoder, new) {
             family.failures = 0;
             self.replaced.push_back(Arc::downgrade(&old.dictionary));

@@ -60,7 +60,8 @@ impl HotKeys {
     pub(super) fn take_hot(&mut self, reports: &ReadReportQueue, now_ms: u64) -> Vec<KeyHandle> {
         let mut reads = std::mem::take(&mut *reports.0.lock());
         if now_ms >= self.window_end_ms || self.counts.len() + reads.len() > WINDOW_KEYS_MAX {
-            (self.counts, self.window_end_ms) = (HashMap::new(), now_ms + WINDOW_MS);
+            self.counts = HashMap::new();
+            self.window_end_ms = now_ms + WINDOW_MS;
         }
         reads.retain(|read| {
             let count = self.counts.entry(read.hash).or_default();

@@ -205,7 +205,8 @@ impl<'s> Keyspace<'s> {
         }
 
         pending.clear();
-        (self.effects.pending, self.effects.wakes) = (pending, wakes);
+        self.effects.pending = pending;
+        self.effects.wakes = wakes;
     }
 
     /// Stores the reply of a remote write that has changed nothing, so that a retry does not run it again. Suppose

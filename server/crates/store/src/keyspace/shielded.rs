@@ -209,7 +209,8 @@ impl<'s> Keyspace<'s> {
     /// a value, so the shield must not reply nil to trigger a reload. Returns whether the shield might have done so,
     /// because the value may be outdated or is nearly due.
     pub fn note_existence_shown(&mut self, key: &Key<'_>) -> bool {
-        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
+        let Some(rule) = self.rule_of(key) else { return false };
+        let now = self.wrapping_now();
         let soon = self.key_state_at(key, rule, self.now_ms() + u64::from(EXISTENCE_SHOWN_GRACE_MS));
         let may_be_hidden = matches!(soon, Some(KeyState::Due | KeyState::InDoubt));
         if may_be_hidden && let Some(load) = self.load_record_or_insert(key, rule) {
@@ -242,7 +243,8 @@ impl<'s> Keyspace<'s> {
     /// value would stay stale. This expires the key if its existence was just reported, its TTL ended at least one
     /// `LEASE` ago, and no client is reloading it.
     pub fn expire_unless_reloading(&mut self, key: &Key<'_>) {
-        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
+        let Some(rule) = self.rule_of(key) else { return };
+        let now = self.wrapping_now();
         let stale_ms =
             self.deadline_ms(key).flatten().map_or(0, |deadline_ms| self.now_ms().saturating_sub(deadline_ms));
         if stale_ms >= u64::from(rule.effective_times().lease_ms)
@@ -395,7 +397,8 @@ impl<'s> Keyspace<'s> {
     /// Records a miss for which the client got no lease. The client may load and store the value anyway, so the shield
     /// must expect its write. `is_get` means that the read was a GET.
     pub fn note_miss(&mut self, key: &Key<'_>, is_get: bool) {
-        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
+        let Some(rule) = self.rule_of(key) else { return };
+        let now = self.wrapping_now();
         match self.load_record_or_insert(key, rule) {
             Some(load) if is_get => load.note_get_miss(now, now),
             Some(load) => load.note_miss(now, now),
@@ -437,7 +440,8 @@ impl<'s> Keyspace<'s> {
     /// Whether a client may be loading a protected key. If so, a SET NX stores a loaded value rather than taking a
     /// lock.
     pub fn may_be_loading(&mut self, key: &Key<'_>) -> bool {
-        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return false };
+        let Some(rule) = self.rule_of(key) else { return false };
+        let now = self.wrapping_now();
         self.load_record_mut(key).is_some_and(|load| load.may_be_loading_string(rule.effective_times().lease_ms, now))
     }
 
@@ -512,7 +516,8 @@ impl<'s> Keyspace<'s> {
     /// Called when a command has written a hash, and its effects are recorded. Shortens the TTL of the whole hash if
     /// the write may come from a load that began before the key was last deleted.
     pub fn finish_protected_hash_write(&mut self, key: &Key<'_>) {
-        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else { return };
+        let Some(rule) = self.rule_of(key) else { return };
+        let now = self.wrapping_now();
         self.undo_removal(key);
 
         let fill = self
@@ -577,9 +582,10 @@ impl<'s> Keyspace<'s> {
     /// value by DEL and a write, and each such value would otherwise count as possibly outdated.
     #[cold]
     pub fn note_removal(&mut self, key: &Key<'_>) {
-        let (Some(rule), now) = (self.rule_of(key), self.wrapping_now()) else {
+        let Some(rule) = self.rule_of(key) else {
             return self.note_unprotected_change(key);
         };
+        let now = self.wrapping_now();
 
         self.shield.is_invalidating = true;
         let times = rule.effective_times();
@@ -705,9 +711,11 @@ impl<'s> Keyspace<'s> {
     /// remembers for that long that the origin has none (negative caching). Returns `false` if the token is no longer
     /// valid or, without `absent_ms`, does not belong to the current lease.
     pub fn release_lease(&mut self, key: &Key<'_>, token: Token, absent_ms: Option<u32>) -> bool {
-        let (Some(rule), now, db) = (self.rule_of_fetched(key), self.wrapping_now(), self.command_context.db) else {
+        let Some(rule) = self.rule_of_fetched(key) else {
             return false;
         };
+        let now = self.wrapping_now();
+        let db = self.command_context.db;
         let gap_ms = self.untracked_change_doubt_ms(rule, key, token.leased_at());
         let Some(load) = self.load_record_mut(key) else { return false };
 

@@ -213,7 +213,8 @@ impl Shard {
                     }
                 })
             });
-            (unsaved.cursor, unsaved.large) = (next.map_or((db + 1, 0), |position| (db, position)), large);
+            unsaved.cursor = next.map_or((db + 1, 0), |position| (db, position));
+            unsaved.large = large;
         }
         true
     }

@@ -339,7 +339,8 @@ impl RecordBuffer {
 
     pub(crate) fn append(&mut self, other: &Self) {
         self.bytes.extend_from_slice(&other.bytes);
-        (self.db, self.keys) = (other.db.or(self.db), self.keys + other.keys);
+        self.db = other.db.or(self.db);
+        self.keys += other.keys;
     }
 
     fn push_deadline(&mut self, deadline_ms: Option<u64>) {

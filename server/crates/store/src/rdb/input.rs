@@ -94,7 +94,8 @@ impl<'a> Input<'a> {
         stream.checksum.update(&buffer[..self.at]);
         stream.passed += self.at as u64;
         buffer.copy_within(self.at..self.end, 0);
-        (self.at, self.end) = (0, self.end - self.at);
+        self.end -= self.at;
+        self.at = 0;
 
         if buffer.len() > 4 * READ_LEN {
             buffer.truncate(self.end);

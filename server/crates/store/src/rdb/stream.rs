@@ -145,11 +145,13 @@ pub(super) fn decode(input: &mut Input<'_>, kind: u8, limit: ChunkLimit) -> Resu
         return Err(Malformed);
     }
 
-    (log.last_id, log.added) = (last_id, len as u64);
+    log.last_id = last_id;
+    log.added = len as u64;
     if kind != kind::STREAM {
         // Skip the first id: it can be derived from the entries.
         decode_id(input)?;
-        (log.max_removed_id, log.added) = (decode_id(input)?, input.read_number()?.min(i64::MAX as u64));
+        log.max_removed_id = decode_id(input)?;
+        log.added = input.read_number()?.min(i64::MAX as u64);
         if log.added < len as u64 || log.max_removed_id > last_id {
             return Err(Malformed);
         }

@@ -359,7 +359,8 @@ fn dedup_changes(changes: &mut Vec<ChangeEntry>) {
 
         if places[probe] == VACANT {
             first_kept -= 1;
-            (places[probe], changes[first_kept]) = (first_kept as u32, change);
+            places[probe] = first_kept as u32;
+            changes[first_kept] = change;
         } else {
             changes[places[probe] as usize].merge_latest(&change);
         }

@@ -193,7 +193,8 @@ impl SlotControl<'_> {
         for outgoing in replicas {
             let mut link = new_link(outgoing, FillStage::Complete);
             if link.append(now_ms, self.wakes, |buf| put_epoch_start(buf, slot, epoch, before)) {
-                (link.start_position, link.is_listed) = (link.last, true);
+                link.start_position = link.last;
+                link.is_listed = true;
                 self.state().replicas.push(link);
             } else {
                 outgoing.push_event(StreamEvent::Lost { slot, epoch });

@@ -210,7 +210,8 @@ impl Shard {
         large.extract_if(.., |(of, _)| *of == slot).for_each(|(_, key)| link.deferred_mut().add(key));
         if cursor == END_CURSOR && link.deferred().is_some() {
             let sent = self.send_piece(slot, &mut link, now_ms, wakes);
-            (is_kept, bytes) = (sent.is_some(), bytes + sent.unwrap_or(0));
+            is_kept = sent.is_some();
+            bytes += sent.unwrap_or(0);
         }
 
         let is_done = cursor == END_CURSOR && link.deferred().is_none();
@@ -237,7 +238,8 @@ impl Shard {
 
         for index in sharing.indexes() {
             for other in slots.states[index].replicas.iter_mut().filter(|other| is_abreast(other)) {
-                (other.stage, other.last) = (FillStage::Filling(cursor), link.last);
+                other.stage = FillStage::Filling(cursor);
+                other.last = link.last;
                 let own = large.extract_if(.., |(of, _)| super::slot_index_in_shard(*of) == index);
                 own.for_each(|(_, key)| other.deferred_mut().add(key));
             }
@@ -332,8 +334,9 @@ pub fn limits_preserving_encoding(record: &KeyRecord<'_>, own: &EncodingLimits) 
         limits.set_max_intset_entries = 0;
     }
     if record.access & TABLE_ENCODING_BIT != 0 {
-        (limits.set_max_listpack_entries, limits.hash_max_listpack_entries, limits.zset_max_listpack_entries) =
-            (0, 0, 0);
+        limits.set_max_listpack_entries = 0;
+        limits.hash_max_listpack_entries = 0;
+        limits.zset_max_listpack_entries = 0;
     }
     limits
 }

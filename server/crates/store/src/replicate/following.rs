@@ -76,7 +76,8 @@ impl SlotControl<'_> {
         state.replicas.clear();
         state.set_history(fill.at, &fill.history);
         state.set_dropped_at(fill.dropped_at);
-        (state.epoch_min, state.is_listed) = (state.epoch_min.min(fill.at.epoch), false);
+        state.epoch_min = state.epoch_min.min(fill.at.epoch);
+        state.is_listed = false;
         self.set_role(Role::Filling);
         self.forget_changes();
 
@@ -105,7 +106,8 @@ impl SlotControl<'_> {
         if at.seq < state.at.seq {
             return Err(Refusal::Gap);
         }
-        (state.at, state.changes_complete_after) = (at, at.seq);
+        state.at = at;
+        state.changes_complete_after = at.seq;
         self.set_role(Role::Replica);
         Ok(())
     }

@@ -207,7 +207,8 @@ impl SlotState {
 
     /// Sets the slot's position, and the epochs that have led to it.
     pub(crate) fn set_history(&mut self, at: SlotPosition, EpochHistory(starts): &EpochHistory) {
-        (self.at, self.start_seq) = (at, starts.first().map_or(at.seq, |start| start.seq));
+        self.at = at;
+        self.start_seq = starts.first().map_or(at.seq, |start| start.seq);
         let earlier = starts.get(1..).unwrap_or_default();
         if !earlier.is_empty() || self.earlier.is_some() {
             self.earlier.get_or_insert_default().history = EpochHistory(earlier.to_vec());

@@ -81,7 +81,8 @@ pub(super) fn family_prefix(key: &[u8]) -> &str {
         if is_odd || is_id || word.len() > WORD_LEN_MAX || !word.last().copied().is_some_and(is_separator) {
             return &head[..len + if is_odd { 0 } else { stem_len(word) }];
         }
-        (len, has_name) = (len + word.len(), has_name || word.iter().any(u8::is_ascii_alphabetic));
+        len += word.len();
+        has_name = has_name || word.iter().any(u8::is_ascii_alphabetic);
     }
     &head[..len]
 }

@@ -36,7 +36,8 @@ pub(super) struct HotKeys {
 impl HotKeys {
     pub(super) fn count_reads(&mut self, id: KeyId, key: &[u8], reads: u64) {
         if let Some(counter) = self.counters.iter_mut().find(|counter| counter.id == id) {
-            (counter.reads, counter.samples) = (counter.reads + reads, counter.samples + 1);
+            counter.reads += reads;
+            counter.samples += 1;
         } else if key.len() <= HOT_KEY_LEN_MAX {
             let new = |inherited| Counter { id, name: key.into(), inherited, reads, samples: 1 };
             if self.counters.len() < COUNTERS_MAX {
@@ -61,7 +62,8 @@ impl HotKeys {
             name: name.into(),
             reads_per_s: (reads * 1000).div_ceil(elapsed_ms),
         });
-        (self.latest, self.began_ms) = (hot.collect(), now_ms);
+        self.latest = hot.collect();
+        self.began_ms = now_ms;
     }
 
     pub(super) fn clear(&mut self) {

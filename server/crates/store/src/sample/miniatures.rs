@@ -268,7 +268,10 @@ impl Miniatures {
 
         let at = self.free.pop()?;
         let record = &mut self.records[usize::from(at)];
-        (record.id, record.family, record.loading, record.is_recent) = (id, family, ALL_MINIATURES, true);
+        record.id = id;
+        record.family = family;
+        record.loading = ALL_MINIATURES;
+        record.is_recent = true;
         self.index.insert_unique(id.index_hash(), at, |at| self.records[usize::from(*at)].id.index_hash());
         Some(at.into())
     }
@@ -342,9 +345,11 @@ impl Miniatures {
 
         let record = &mut self.records[at];
         let missed = !record.present;
-        (record.is_recent, record.loading) = (true, missed);
+        record.is_recent = true;
+        record.loading = missed;
         if is_hit {
-            (record.read_ms, record.loading) = (now_ms as u32, ALL_MINIATURES);
+            record.read_ms = now_ms as u32;
+            record.loading = ALL_MINIATURES;
             let deadline_ms = (now_ms as u32).wrapping_add(record.ttl_ms);
             miniature_indexes(missed).for_each(|size| self.admit(at, size, deadline_ms));
         }
@@ -389,11 +394,13 @@ impl Miniatures {
         self.stored_bytes = self.stored_bytes + u64::from(bytes) - if was_stored { old_bytes.into() } else { 0 };
 
         if !was_stored || record.deadline_ms != deadline_ms {
-            (record.ttl_ms, record.deadline_ms) = (ttl_ms, deadline_ms);
+            record.ttl_ms = ttl_ms;
+            record.deadline_ms = deadline_ms;
             miniature_indexes(reached & record.present).for_each(|size| record.times[size] = ends_ms);
         }
 
-        (record.is_recent, record.scans_since_seen) = (true, 0);
+        record.is_recent = true;
+        record.scans_since_seen = 0;
         let present = record.present;
         let unqueued = record.promoted & !record.in_main;
         self.touch(at, if touch { reached } else { 0 });
@@ -477,7 +484,8 @@ impl Miniatures {
         if sizes & record.present & 1 << UNLIMITED_SIZE_INDEX != 0 {
             record.cause = cause;
         }
-        (record.present, record.promoted) = (record.present & !sizes, record.promoted & !sizes);
+        record.present &= !sizes;
+        record.promoted &= !sizes;
     }
 
     fn admit(&mut self, at: usize, size: usize, deadline_ms: u32) {
@@ -488,9 +496,11 @@ impl Miniatures {
 
         let age = miniature.ghost_end.wrapping_sub(std::mem::replace(&mut record.times[size], deadline_ms));
         let is_remembered = record.ghosts & bit != 0 && f64::from(age) < miniature.len as f64 * GHOST_RATIO;
-        (record.present, record.ghosts) = (record.present | bit, record.ghosts & !bit);
+        record.present |= bit;
+        record.ghosts &= !bit;
         record.frequencies[size] = if is_remembered { FREQUENCY_GHOST_HIT } else { 0 };
-        (miniature.len, miniature.used_bytes) = (miniature.len + 1, miniature.used_bytes + u64::from(record.bytes));
+        miniature.len += 1;
+        miniature.used_bytes += u64::from(record.bytes);
 
         if size == UNLIMITED_SIZE_INDEX {
             return;
@@ -569,7 +579,8 @@ impl Miniatures {
                 let record = &mut self.records[at];
                 let miniature = &mut self.sizes[size];
                 miniature.ghost_end = miniature.ghost_end.wrapping_add(1);
-                (record.ghosts, record.times[size]) = (record.ghosts | bit, miniature.ghost_end);
+                record.ghosts |= bit;
+                record.times[size] = miniature.ghost_end;
             }
         }
     }

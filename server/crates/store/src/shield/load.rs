@@ -298,7 +298,8 @@ impl LoadRecord {
         self.flags.set(LoadFlags::TOKEN, reader.has_token);
         // Give each lease a distinct timestamp, so that its token differs from the previous one.
         self.leased_at = if now.is_after(self.leased_at) { now } else { self.leased_at.after_ms(1) };
-        (self.holder, self.holder_wait_ends_ms) = (reader.id, 0);
+        self.holder = reader.id;
+        self.holder_wait_ends_ms = 0;
         if !reader.has_token {
             self.note_get_miss(now, now);
         }

@@ -118,7 +118,8 @@ impl LoadRecords {
         match self.by_key.entry(name) {
             Entry::Occupied(known) => Some(known.into_mut()),
             Entry::Vacant(_) if is_full => {
-                (self.untracked_at, self.untracked_change_at) = (Some(now), Some(now));
+                self.untracked_at = Some(now);
+                self.untracked_change_at = Some(now);
                 None
             }
             Entry::Vacant(place) => Some(place.insert(new())),
@@ -149,7 +150,8 @@ impl LoadRecords {
     /// Records that another node has served some of the shard's keys, so this node may have missed loads and writes.
     /// Invalidates all tokens.
     pub(crate) fn note_untracked_activity(&mut self, now: WrappingTime) {
-        (self.untracked_at, self.untracked_change_at) = (Some(now), Some(now));
+        self.untracked_at = Some(now);
+        self.untracked_change_at = Some(now);
         self.by_key.values_mut().for_each(LoadRecord::invalidate_tokens);
     }
 

@@ -92,7 +92,10 @@ fn trace_back(a: &[u8], b: &[u8], table: &[u32]) -> Lcs {
             j -= 1;
             lcs.bytes.push(a[i]);
             match &mut run {
-                Some(current) => (current.a.0, current.b.0) = (i, j),
+                Some(current) => {
+                    current.a.0 = i;
+                    current.b.0 = j;
+                }
                 None => run = Some(Match { a: (i, i), b: (j, j) }),
             }
         } else {

@@ -255,7 +255,9 @@ fn reset(ctx: &mut Ctx<'_, '_>, _: &Args<'_>) -> CommandResult {
     {
         let mut facts = session.client.facts();
         facts.name.clear();
-        (facts.db, facts.no_touch, facts.no_evict) = (0, false, false);
+        facts.db = 0;
+        facts.no_touch = false;
+        facts.no_evict = false;
     }
     session.update_is_plain();
 

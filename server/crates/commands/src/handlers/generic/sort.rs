@@ -57,9 +57,13 @@ pub(super) fn sort_ro(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 
 /// Refuses BY and GET patterns unless the user may read all keys, because a pattern can refer to any key.
 fn check_pattern_permissions(ctx: &Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
-    let (Some(at), Some(user), Some(command)) =
-        (sort_pattern_index(args), &ctx.session.login.user, lookup(args.get(0)))
-    else {
+    let Some(at) = sort_pattern_index(args) else {
+        return Ok(());
+    };
+    let Some(user) = &ctx.session.login.user else {
+        return Ok(());
+    };
+    let Some(command) = lookup(args.get(0)) else {
         return Ok(());
     };
     if user.may_read_all_keys(&Call::new(command, args, ctx.session.db)) {

@@ -387,7 +387,8 @@ fn run_script(
     let mut outcome = with_host_installed(&mut run, work);
     if run.stop == Some(StopReason::RestartWithAllShards) {
         run.stop = lock_all_shards(run.ctx).is_err().then_some(StopReason::Busy);
-        (run.has_called, run.resp) = (false, RespVersion::V2);
+        run.has_called = false;
+        run.resp = RespVersion::V2;
         restore_selected_db(run.ctx, db);
         if run.stop.is_none() {
             outcome = with_host_installed(&mut run, work);

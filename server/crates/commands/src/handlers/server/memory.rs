@@ -78,7 +78,8 @@ fn usage(ctx: &mut Ctx<'_, '_>, args: &Args<'_>) -> CommandResult {
 fn malloc_stats(ctx: &mut Ctx<'_, '_>) -> CommandResult {
     let mut text = Vec::new();
     let mut options = stats_print::Options::default();
-    (options.skip_bin_size_classes, options.skip_per_arena) = (true, true);
+    options.skip_bin_size_classes = true;
+    options.skip_per_arena = true;
     stats_print::stats_print(&mut text, options)
         .map_err(|error| CommandError::err(format_args!("the allocator has no report: {error}")))?;
     ctx.reply.verbatim(*b"txt", &text);

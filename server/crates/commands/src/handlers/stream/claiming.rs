@@ -170,7 +170,8 @@ impl<'g> ClaimingConsumer<'g> {
 
             let idle_ms = self.now_ms.saturating_sub(pending.delivered_ms);
             let deliveries = pending.deliveries;
-            (attempts, from) = (attempts - 1, id.next());
+            attempts -= 1;
+            from = id.next();
             if log.get(id).is_none() {
                 self.remove_from_pending(id);
                 found.removed.push(id);

@@ -176,7 +176,8 @@ impl<'a> ReadRequest<'a> {
                 }
                 request.keys = at + 1..at + 1 + behind / 2;
             } else if args.is(at, "group") && behind > 1 {
-                (request.group, request.consumer) = (args.get(at + 1), args.get(at + 2));
+                request.group = args.get(at + 1);
+                request.consumer = args.get(at + 2);
                 has_group = true;
                 at += 3;
             } else if args.is(at, "noack") {

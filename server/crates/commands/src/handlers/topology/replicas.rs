@@ -69,7 +69,9 @@ mod tests {
         let mut status = three_nodes();
         assert_eq!(full_replica_owner_pairs(&status), [(0, 2), (1, 0), (2, 1)]);
         let mut half = status.ranges[0].clone();
-        (status.ranges[0].last, half.first, half.replicas) = (99, 100, vec![2]);
+        status.ranges[0].last = 99;
+        half.first = 100;
+        half.replicas = vec![2];
         status.ranges.insert(1, half);
         assert_eq!(full_replica_owner_pairs(&status), [(0, 2), (2, 1)], "nobody has all of the first node's slots");
     }

@@ -428,8 +428,10 @@ mod tests {
     fn runs_with_the_same_replicas_are_merged() {
         let mut status = three_nodes();
         let mut rest = status.ranges[0].clone();
-        (status.ranges[0].last, rest.first) = (99, 100);
-        (status.ranges[0].replicas, rest.replicas) = (vec![1, 2], vec![2, 1]);
+        status.ranges[0].last = 99;
+        rest.first = 100;
+        status.ranges[0].replicas = vec![1, 2];
+        rest.replicas = vec![2, 1];
         status.ranges.insert(1, rest);
         assert_eq!(merged_ranges_with_owners(&status).len(), 3);
     }
@@ -497,7 +499,9 @@ mod tests {
         let mut harness = Harness::on_redirect_port();
         let mut status = three_nodes();
         let mut rest = status.ranges[1].clone();
-        (status.ranges[1].last, rest.first, rest.replicas) = (5999, 6000, vec![0, 2]);
+        status.ranges[1].last = 5999;
+        rest.first = 6000;
+        rest.replicas = vec![0, 2];
         status.ranges.insert(2, rest);
         harness.node().cluster.status.publish(status);
         let text = harness.run_flattened("CLUSTER NODES");

@@ -109,7 +109,8 @@ impl RangeCommandSyntax {
             if self.may_have_scores && args.is(at, "withscores") {
                 with_scores = true;
             } else if args.is(at, "limit") && at + 2 < args.len() {
-                (offset, count) = (args.integer(at + 1)?, args.integer(at + 2)?);
+                offset = args.integer(at + 1)?;
+                count = args.integer(at + 2)?;
                 at += 2;
             } else if self.reverse.is_none() && args.is(at, "rev") {
                 self.reverse = Some(true);

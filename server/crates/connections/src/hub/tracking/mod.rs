@@ -135,7 +135,8 @@ impl Tracking {
         let Tracker { client, redirect, options, .. } = &*tracker;
         {
             let mut facts = client.facts();
-            (facts.is_tracking, facts.is_broadcast) = (true, options.broadcast);
+            facts.is_tracking = true;
+            facts.is_broadcast = options.broadcast;
             facts.redirect = redirect.as_ref().map_or(0, |redirect| redirect.id);
         }
         client.has_broken_redirect.store(false, Ordering::Relaxed);
@@ -160,7 +161,9 @@ impl Tracking {
         let client = &state.tracker.client;
         {
             let mut facts = client.facts();
-            (facts.is_tracking, facts.is_broadcast, facts.redirect) = (false, false, 0);
+            facts.is_tracking = false;
+            facts.is_broadcast = false;
+            facts.redirect = 0;
         }
         state.prefixes.iter().for_each(|prefix| self.broadcast.remove(prefix, client.id));
         *self.trackers_len.lock() -= usize::from(self.trackers.remove(&client.id).is_some());

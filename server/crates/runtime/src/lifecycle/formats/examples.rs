@@ -17,7 +17,8 @@ pub(super) fn examples_covering_all_variants<T: DeserializeOwned>() -> Vec<(T, B
     let mut seen = BTreeSet::new();
     let mut examples = Vec::new();
     for _ in 0..GENERATED_VALUE_COUNT {
-        (source.number, source.used) = (0, BTreeSet::from([String::new()]));
+        source.number = 0;
+        source.used = BTreeSet::from([String::new()]);
         let value = T::deserialize(&mut source).expect("any values fit");
         let new = &source.used - &seen;
         seen.append(&mut source.used);

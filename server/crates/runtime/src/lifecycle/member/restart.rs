@@ -103,7 +103,8 @@ impl Coordination {
     /// Begins the restart, once the node has joined or started a cluster.
     pub(super) fn begin_restart(&mut self, cluster: ClusterId, role: JoinedAs, view: &View) {
         let restart = &mut self.restart;
-        (restart.is_founder, restart.last_offer_at) = (role == JoinedAs::Founder, clock::instant());
+        restart.is_founder = role == JoinedAs::Founder;
+        restart.last_offer_at = clock::instant();
         if restart.last_run_files.cluster.is_some_and(|before| before != cluster) {
             restart.last_run_files.offer = Offer::default();
         }

@@ -100,7 +100,8 @@ impl StatusPublisher {
         }
 
         let is_known = shown_versions == self.shown_versions && self.slots.are_settled;
-        (self.shown_versions, self.built_at) = (shown_versions, Some(Instant::now()));
+        self.shown_versions = shown_versions;
+        self.built_at = Some(Instant::now());
         if !is_known {
             self.slots = SlotSummary::from_slot_table(view, coordinator);
         }

@@ -114,7 +114,8 @@ impl Coordination {
             return true;
         };
 
-        (self.stop.step, self.stop.sent) = (Some((next, now)), None);
+        self.stop.step = Some((next, now));
+        self.stop.sent = None;
         if next == Step::Draining {
             tracing::info!("all members are stopping, so this node serves no more");
             self.node.cluster.routing.set_alone(false);

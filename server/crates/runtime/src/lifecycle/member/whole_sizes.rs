@@ -33,7 +33,8 @@ impl WholeDatabaseSizes {
             let Some(slot) = node.store.database(db).whole_slot() else { continue };
             let Some(shard) = node.store.lock_until(usize::from(slot) % SHARDS, deadline) else { continue };
             let bytes = shard.db(db).map_or(0, |db| db.estimate_bytes(&mut rng)) as u64;
-            (size.slot, size.bytes) = (slot, if bytes == 0 { 0 } else { size.bytes.midpoint(bytes) });
+            size.slot = slot;
+            size.bytes = if bytes == 0 { 0 } else { size.bytes.midpoint(bytes) };
             if size.bytes == 0 || size.bytes.abs_diff(size.announced_bytes) > step {
                 size.announced_bytes = size.bytes;
             }

@@ -218,7 +218,8 @@ impl LastRunFiles {
         if let Some(LastRun { run, is_cut_off, ended, .. }) =
             last.filter(|last| Some(last.cluster) == last_run_files.cluster)
         {
-            (last_run_files.offer.served, last_run_files.offer.was_cut_off) = (Some(run), is_cut_off);
+            last_run_files.offer.served = Some(run);
+            last_run_files.offer.was_cut_off = is_cut_off;
             let (at_ms, stayed) = ended.unwrap_or_default();
 
             // In a stop of the whole cluster, all members were marked as leaving. Clear that mark: they are expected
@@ -333,8 +334,8 @@ impl LastRunFiles {
                 file.header
                     .iter_mut()
                     .for_each(|header| header.is_of_stop = verdict == Verdict::Serve(FreshnessProof::Restored));
-                (self.offer.snapshot, self.snapshot) =
-                    (file.header.clone(), Some(FoundSnapshot { path: path.to_owned(), file }));
+                self.offer.snapshot = file.header.clone();
+                self.snapshot = Some(FoundSnapshot { path: path.to_owned(), file });
             }
         }
         Ok(())

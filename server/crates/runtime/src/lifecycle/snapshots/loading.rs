@@ -159,7 +159,8 @@ pub(crate) fn load(node: &Node, found: &FoundSnapshot, slots: &SlotBits) -> Resu
     }
 
     let state = &mut *node.snapshots.state();
-    (state.loaded_keys, state.expired_keys) = (loaded, expired);
+    state.loaded_keys = loaded;
+    state.expired_keys = expired;
     tracing::info!(keys = loaded, expired, took_ms = began.elapsed().as_millis() as u64, "{path} is loaded");
     Ok(())
 }
@@ -293,7 +294,8 @@ impl Loader<'_> {
         // origin. Applications could not invalidate them while the cache was down.
         let may_be_due = matches!(value, RestoredValue::String(_)) && !marks.contains(Marks::NEVER_DUE);
         if may_be_due && self.settings.shield.protecting_rule(db, name).is_some() {
-            (marks, ttl) = (Marks::IN_DOUBT, Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_DEFAULT_TTL_MS)));
+            marks = Marks::IN_DOUBT;
+            ttl = Ttl::At(deadline_ms.unwrap_or(now_ms + SHIELDED_DEFAULT_TTL_MS));
         }
 
         self.ks.hold_shard(key.shard());

@@ -103,7 +103,8 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
     let _alone = snapshots.lock_snapshot_file();
     {
         let state = &mut *snapshots.state();
-        (state.begun, state.began) = (state.begun + 1, Some(began));
+        state.begun += 1;
+        state.began = Some(began);
     }
 
     let member = node.cluster.control.membership().filter(|_| node.cluster.routing.is_clustered());
@@ -129,9 +130,12 @@ fn save_dump(node: &Node, is_last: bool) -> Result<(), String> {
     };
 
     let state = &mut *snapshots.state();
-    (state.ended, state.took, state.failure) = (state.begun, Some(began.elapsed()), saved.clone().err());
+    state.ended = state.begun;
+    state.took = Some(began.elapsed());
+    state.failure = saved.clone().err();
     if saved.is_ok() {
-        (state.saved_ms, state.saved_changes) = (Some(clock::unix_ms()), changes);
+        state.saved_ms = Some(clock::unix_ms());
+        state.saved_changes = changes;
     }
     saved
 }
@@ -161,7 +165,7 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
         return Ok(());
     }
 
-    let (saves, parting, has_own_process) = {
+    let (saves, parting, is_saved) = {
         let _idle = snapshots.lock_snapshot_file();
         let mut state = snapshots.state();
         // Skip the final save only if SHUTDOWN has just saved. An unchanged `key_change_count` alone is not enough,
@@ -181,7 +185,7 @@ pub fn save_at_shutdown(node: &Node) -> Result<(), String> {
     let (stayed, saved) = match parting.or(is_alone.then(alone)) {
         None => return Ok(()),
         Some(ClusterExit::Left(stayed)) => (stayed, Ok(())),
-        Some(_) if has_dump => (Vec::new(), if has_own_process { Ok(()) } else { save_dump(node, true) }),
+        Some(_) if has_dump => (Vec::new(), if is_saved { Ok(()) } else { save_dump(node, true) }),
         Some(ClusterExit::Stopped(stopped)) => {
             let _alone = snapshots.lock_snapshot_file();
             let path = files::stop_snapshot_path(&settings).filter(|_| me.is_some() && saves != Some(false));

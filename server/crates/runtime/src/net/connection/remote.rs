@@ -194,7 +194,8 @@ impl Connection {
         if !self.session.reload_user_if_acl_changed(&worker.runner.settings.users) {
             return false;
         }
-        let (Some(user), Some(remote)) = (&self.session.login.user, worker.links.batch_mut(key)) else { return false };
+        let Some(user) = &self.session.login.user else { return false };
+        let Some(remote) = worker.links.batch_mut(key) else { return false };
 
         // Parse only the first request: a command that may block is alone in its batch.
         let request = remote.requests.as_slice();

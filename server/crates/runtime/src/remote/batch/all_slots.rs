@@ -74,7 +74,8 @@ impl RemoteBatch {
     /// Records which slots the nodes' replies cover, and asks again for the rest. Returns whether the last round
     /// covered any slot or deleted any key. `None`: the command is complete, or has failed.
     pub(crate) fn next_all_slots_round(&mut self, routing: &Routing) -> Option<bool> {
-        let (Kind::AllSlots(walk), [gather]) = (&mut self.kind, &mut self.gathers[..]) else { return None };
+        let Kind::AllSlots(walk) = &mut self.kind else { return None };
+        let [gather] = &mut self.gathers[..] else { return None };
         let is_flush = gather.merge == Merge::Flushed;
         let mut is_last = false;
         for mut item in self.items.split_off(walk.earlier_parts) {

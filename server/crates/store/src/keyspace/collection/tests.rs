@@ -49,7 +49,8 @@ fn assert_stored_matches_twin<T: CollectionType + Flatten + Clone + PartialEq + 
             apply(&mut *ks.collection_or_insert::<T>(key).unwrap(), step, &limits);
             assert_eq!(ks.remove_if_empty::<T>(key), twin.is_empty());
             if twin.is_empty() {
-                (twin, deadline_ms) = (T::default(), None);
+                twin = T::default();
+                deadline_ms = None;
                 continue;
             }
 

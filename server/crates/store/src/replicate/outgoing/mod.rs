@@ -717,7 +717,8 @@ impl SendBuffer {
         self.marks.clear();
         self.records_acked = self.records;
         // Skip the open frame's position, so that the replica notices a gap.
-        (self.sent, self.discarded) = (self.next, self.next);
+        self.sent = self.next;
+        self.discarded = self.next;
         self.next += 1;
     }
 }

@@ -70,7 +70,8 @@ impl Pairs {
         let pair = self.buf.resize_range(old.unwrap_or(end..end), head_len + field.len() + value.len());
         let (head, texts) = pair.split_at_mut(head_len);
         if let [field_len, value_len] = head {
-            (*field_len, *value_len) = (field.len() as u8, value.len() as u8);
+            *field_len = field.len() as u8;
+            *value_len = value.len() as u8;
         } else {
             head[0] = LONG_PAIR_MARKER;
             head[1..5].copy_from_slice(&(field.len() as u32).to_le_bytes());

@@ -25,7 +25,8 @@ pub(super) fn write_entry(out: &mut [u8], value: &[u8]) {
     if value.len() < 0x80
         && let [first, bytes @ .., last] = out
     {
-        (*first, *last) = (value.len() as u8, value.len() as u8);
+        *first = value.len() as u8;
+        *last = value.len() as u8;
         bytes.copy_from_slice(value);
         return;
     }

@@ -88,7 +88,8 @@ fn check_reads(set: &ZSet, model: &Model, low: i8, high: i8, start: usize, count
     assert_eq!(collect_owned(set.range(start..start + count, true)), backwards);
 
     let mut scores = ScoreRange::inclusive(low.into(), high.into());
-    (scores.min_exclusive, scores.max_exclusive) = (start % 2 == 1, count % 2 == 1);
+    scores.min_exclusive = start % 2 == 1;
+    scores.max_exclusive = count % 2 == 1;
     let expected: Vec<_> = sorted.iter().filter(|(_, score)| scores.contains(*score)).cloned().collect();
     assert_eq!(collect_owned(set.range(set.ranks_in_score_range(&scores), false)), expected);
 }
