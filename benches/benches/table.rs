@@ -18,7 +18,7 @@ fn key(number: usize) -> String {
     format!("key:{number:012}")
 }
 
-/// Keys in an order that the processor's prefetcher cannot guess, the same in every run.
+/// Keys in an order that the CPU's prefetcher cannot guess, the same in every run.
 fn random_keys(count: usize) -> Vec<String> {
     let mut rng = fastrand::Rng::with_seed(1);
     (0..count).map(|_| key(rng.usize(..KEYS))).collect()

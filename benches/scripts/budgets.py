@@ -272,7 +272,7 @@ def of_idle_memory():
         nodes = [stack.enter_context(Node()) for _ in range(9)]
         time.sleep(IDLE_S)
         yield "used_memory", statistics.median(node.info("memory", "used_memory") for node in nodes) / 1024
-        yield "resident, without the program", statistics.median(status_field(node.worker(), "RssAnon") for node in nodes)
+        yield "resident, without the binary", statistics.median(status_field(node.worker(), "RssAnon") for node in nodes)
 
 
 SECTIONS = {

@@ -52,7 +52,7 @@ class Server(StrictClient):
         return next(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
 
     def seconds(self):
-        """The processor time of all threads."""
+        """The CPU time of all threads."""
         tasks = pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/schedstat")
         return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
 
@@ -243,7 +243,7 @@ def spent_us(server, count, work):
 
 
 def processor_time():
-    head("processor time, µs", "GET, 1,000 keys in use", "GET, all keys", "SET of random bytes in a pipeline")
+    head("CPU time, µs", "GET, 1,000 keys in use", "GET, all keys", "SET of random bytes in a pipeline")
     sample, random_bytes, results = shuffled(values.packages), noise(), {}
     servers = {"Valkey": (VALKEY,), "Rondache": (RONDACHE,), "with `compression no`": (RONDACHE, "--compression", "no")}
     for _, (title, (program, *flags)) in itertools.product(range(ROUNDS), servers.items()):

@@ -2,7 +2,7 @@
 """Measures and draws how a node's requests a second grow with its workers, on this machine.
 
 Each worker gets one connection. The kernel feeds it from a file without copying, and the replies are turned off. So the
-load takes next to nothing of the processors. Separate nodes with one worker each share nothing: they show what the
+load takes next to nothing of the CPUs. Separate nodes with one worker each share nothing: they show what the
 machine allows.
 """
 
@@ -81,7 +81,7 @@ class Target:
         return sum(int(task.read_text().split()[0]) for node, *_ in self.clusters for task in Path(f"/proc/{node.process.pid}").glob("task/*/schedstat"))
 
     def round(self):
-        """Returns the requests a second, and the first nodes' processor time for each in ns."""
+        """Returns the requests a second, and the first nodes' CPU time for each in ns."""
         with concurrent.futures.ThreadPoolExecutor(len(self.loads)) as pool:
             cpu_ns, began = self.cpu_ns(), time.monotonic()
             sent = ROUND_REQUESTS * len(list(pool.map(lambda load: Requests.send(*load, ROUND_REQUESTS), self.loads)))
@@ -92,7 +92,7 @@ class Target:
 
 def measure(workers, rounds):
     """Prints a table, and yields each load's title and rates."""
-    print("| load | workers | requests a second | times the first | processor time of each, ns |\n|---|--:|--:|--:|--:|")
+    print("| load | workers | requests a second | times the first | CPU time of each, ns |\n|---|--:|--:|--:|--:|")
     for limit, count, loads in CASES:
         with contextlib.ExitStack() as stack:
             targets = {each: Target(stack, limit, count, each, 1) for each in workers}

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Without `--nodes` the example starts three nodes, and kills one of them after a third of the time. It uses the
-//! `rondache` program in the folder above its own, or that of `--server PATH`. With `--nodes` you have to stop a node
+//! `rondache` binary in the folder above its own, or that of `--server PATH`. With `--nodes` you have to stop a node
 //! yourself.
 #![allow(clippy::print_stdout, reason = "an example prints its figures")]
 

@@ -1,4 +1,4 @@
-//! Executes blocking commands on separate connections, because they would delay all later commands on a shared one.
+//! Executes blocking commands on separate connections: on a multiplexed one they would delay all later commands.
 
 use std::{
     sync::Arc,
@@ -40,7 +40,7 @@ impl Inner {
         Ok(value)
     }
 
-    /// Returns when two PINGs in a row have failed on the node's shared connection. A blocked connection is silent
+    /// Returns when two PINGs in a row have failed on the node's multiplexed connection. A blocked connection is silent
     /// anyway, so it cannot show that the node's machine is gone.
     async fn wait_until_unresponsive(&self, link: &NodeLink) {
         let config = &self.config.link;

@@ -102,8 +102,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Connects to all nodes with TLS, and trusts only certificates that these authorities have signed. `pem` contains
-    /// the certificates of the authorities.
+    /// Connects to all nodes with TLS, and trusts only certificates that these CAs have signed. `pem` contains
+    /// the CA certificates.
     ///
     /// The certificate of a node must contain the name or address that the client connects to: that of the seed, and
     /// the one that the nodes announce to each other. `tls_name` changes that.
@@ -125,7 +125,7 @@ impl ClientBuilder {
     }
 
     /// Connects to all nodes with TLS and these settings. Use this instead of `tls_authorities` for client certificates
-    /// or for the authorities of the operating system. See [`rustls`](crate::rustls).
+    /// or for the CA certificates of the operating system. See [`rustls`](crate::rustls).
     #[cfg(feature = "tls")]
     pub fn tls(mut self, config: Arc<tokio_rustls::rustls::ClientConfig>) -> Self {
         self.config.link.tls = true;

@@ -69,8 +69,8 @@ impl Inner {
                 Box::pin(self.read_by_policy(cmd, slot, started, deadline)).await
             }
             Routing::Slot(slot) => self.call_with_retries(cmd, Some(slot), started, deadline).await,
-            // INVALIDATE or a flush may take minutes, so give it a connection of its own. A shared connection would
-            // mistake the long silence for a frozen node, and close.
+            // INVALIDATE or a flush may take minutes, so give it a connection of its own. A multiplexed connection
+            // would mistake the long silence for a frozen node, and close.
             Routing::Any
                 if deadline - started > self.config.link.silence_max
                     && cmd.spec().is_some_and(|spec| spec.spread == Spread::AllSlots(Merge::Flushed)) =>

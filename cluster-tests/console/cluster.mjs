@@ -1,6 +1,6 @@
 // Starts real nodes and Chromium, for the console's tests and pictures.
 //
-// TEST_NODE_BINARY names the program `rondache`. TEST_NODE_MODULES names the folder with the packages that .ci/setup installs.
+// TEST_NODE_BINARY names the binary `rondache`. TEST_NODE_MODULES names the folder with the packages that .ci/setup installs.
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";

@@ -1,4 +1,4 @@
-//! Clients that send as fast as they get replies, with deep pipelines. Together they saturate all processors.
+//! Clients that send as fast as they get replies, with deep pipelines. Together they saturate all CPUs.
 
 use std::{
     net::SocketAddr,

@@ -8,7 +8,7 @@
 //! | [`open_loop`] | clients that send at a fixed rate, independent of the replies |
 //! | [`progress`] | counts the clients' work, so that a test can wait for it |
 //! | [`netns`] | machines with their own network, which can be disconnected |
-//! | [`scenario`] | an event in a cluster, and its result; used by the tests and by the program `measure` |
+//! | [`scenario`] | an event in a cluster, and its result; used by the tests and by the binary `measure` |
 
 pub mod flood;
 pub mod load;

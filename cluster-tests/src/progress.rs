@@ -48,7 +48,7 @@ impl Progress {
         self.done.load(Relaxed)
     }
 
-    /// Pauses a client between two requests, unless the test is waiting for them. The cluster then gets the processor
+    /// Pauses a client between two requests, unless the test is waiting for them. The cluster then gets the CPU
     /// for the work that the test does wait for.
     pub async fn pace(&self) {
         if self.wanted.load(Relaxed) == u64::MAX {

@@ -1,4 +1,4 @@
-//! Tests of clusters of real processes. They are one program, because Cargo links each test program
+//! Tests of clusters of real processes. They are one binary, because Cargo links each test binary
 //! separately, and runs one after another.
 
 mod advice;

@@ -1,4 +1,4 @@
-//! Load that saturates all processors must not cause false suspicions. This test runs alone, because it would
+//! Load that saturates all CPUs must not cause false suspicions. This test runs alone, because it would
 //! delay any other test.
 
 use std::time::Duration;

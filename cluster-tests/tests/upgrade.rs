@@ -1,4 +1,4 @@
-//! A rolling upgrade and the way back, with two real programs. `TEST_NEXT_BINARY` is a build with the feature
+//! A rolling upgrade and the way back, with two real binaries. `TEST_NEXT_BINARY` is a build with the feature
 //! `next-version`, which has a message, an effect and a setting that this one does not know.
 
 use std::{
@@ -80,7 +80,7 @@ async fn upgrade_and_the_way_back_cause_no_error_and_no_miss() {
     call::<()>(&mut cluster.nodes[0].connect(), "CONFIG SET next-setting 1");
 
     let go_back_too_late = |cluster: &mut ClusterProcess| {
-        // Start the old program before its seed, so that it asks to join before the seed has received the cluster's
+        // Start the old binary before its seed, so that it asks to join before the seed has received the cluster's
         // catalog.
         let joining = |seed: SocketAddr| ["--join".to_owned(), seed.to_string()];
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::find_free()));

@@ -2,7 +2,7 @@
 #
 #     docker build -f deploy/image/Dockerfile -t rondache:0.3.0 .
 #
-# `--build-context binary=DIR` takes the programs rondache and rondache-invalidator from DIR instead of compiling them.
+# `--build-context binary=DIR` takes the binaries rondache and rondache-invalidator from DIR instead of compiling them.
 
 ARG BASE=debian:bookworm-slim
 ARG RUST=rust:1.95-bookworm

@@ -61,7 +61,7 @@ pub(crate) async fn server_settings(primary: &mut Connection, config: &PostgresC
     Ok(Findings { script: script.collect(), ..Findings::default() })
 }
 
-/// An SQL condition: a slot could make the log grow without a limit, and the file does not allow that.
+/// An SQL condition: a slot could make the WAL grow without a limit, and the file does not allow that.
 pub(crate) fn is_log_unbounded(config: &PostgresConfig) -> String {
     format!("current_setting('max_slot_wal_keep_size') = '-1' AND NOT {}", config.allow_unbounded_log)
 }
@@ -76,7 +76,7 @@ pub(crate) fn oid_of(name: &str) -> String {
     )
 }
 
-/// Checks the limit of the log, the publication and the tables. Such problems stop only a first start.
+/// Checks the limit of the WAL, the publication and the tables. Such problems stop only a first start.
 pub(crate) async fn all(primary: &mut Connection, config: &Config) -> Result<Findings> {
     let mut findings = Findings::default();
     let publication = &config.postgres.publication;

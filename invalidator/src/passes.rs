@@ -32,7 +32,7 @@ use crate::{
 
 pub(crate) const THIRD_PASS_DELAY: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
-/// The memory limit for batches that await their second or third deletion. Further changes wait in PostgreSQL's log.
+/// The memory limit for batches that await their second or third deletion. Further changes wait in the WAL.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 
 struct QueuedBatch<'a> {

@@ -1,4 +1,4 @@
-//! The replication slot, which holds the invalidator's position in the log.
+//! The replication slot, which holds the invalidator's position in the WAL.
 //!
 //! A missing slot means that all prefixes must be invalidated. The cache forgets the [tables' shapes](crate::tables) before
 //! a new slot is made, so that is also known after a crash. The slot's name ends with the timeline, so it is missing after

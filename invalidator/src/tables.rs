@@ -1,4 +1,4 @@
-//! Invalidates a table's prefixes after a migration that has changed its rows, or their keys, without rows in the log.
+//! Invalidates a table's prefixes after a migration that has changed its rows, or their keys, without rows in the WAL.
 //!
 //! Each table has a [`Shape`]. The cache stores the shape for which its keys are right, so migrations are also noticed if
 //! no instance ran meanwhile. If the cache has lost a shape, the table's keys count as old.
@@ -30,7 +30,7 @@ pub(crate) struct Shape {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Part {
-    /// Whether it was created inside its table and the publication, so that the log has all of its rows.
+    /// Whether it was created inside its table and the publication, so that the WAL has all of its rows.
     pub(crate) began_empty: bool,
     /// The versions of the catalog's entries that put it into its table and into the publication.
     pub(crate) links: String,
@@ -39,7 +39,7 @@ pub(crate) struct Part {
 }
 
 impl Shape {
-    /// Whether the log has all that has happened to the rows since `before`.
+    /// Whether the WAL has all that has happened to the rows since `before`.
     fn follows_from(&self, before: &Self) -> bool {
         let follows = |(oid, part): (_, &Part)| match before.parts.get::<String>(oid) {
             // VACUUM FULL changes only the file, and a new column only the columns. A rewrite of values changes both.

@@ -105,7 +105,7 @@ impl TryFrom<Written> for Template {
 }
 
 impl Template {
-    /// The columns whose old values the log must have. Those in the key come first.
+    /// The columns whose old values the WAL must have. Those in the key come first.
     pub(crate) fn columns(&self) -> impl Iterator<Item = &str> {
         self.tail.iter().map(|(column, _)| &column.0).chain(self.watched.iter().flatten()).map(String::as_str)
     }

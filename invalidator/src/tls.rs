@@ -35,7 +35,7 @@ pub(crate) fn config_from_ca_file(path: &Path) -> crate::Result<Arc<ClientConfig
 }
 
 /// Also accepts a server whose own certificate is in the file. PostgreSQL's manual makes such self-signed certificates,
-/// which are marked as authorities and have no `subjectAltName`. The server still has to prove that it has the key.
+/// which are marked as CAs and have no `subjectAltName`. The server still has to prove that it has the key.
 #[derive(Debug)]
 struct Verifier {
     pinned: Vec<CertificateDer<'static>>,

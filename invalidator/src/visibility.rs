@@ -1,6 +1,6 @@
 //! Waits until commits from the replication stream are visible to queries.
 //!
-//! The primary writes a commit to the log before snapshots include it. With a synchronous standby that gap has no
+//! The primary writes a commit to the WAL before snapshots include it. With a synchronous standby that gap has no
 //! bound. Standbys are asked for their replay position, because their snapshots do not list running transactions.
 
 use std::time::Duration;

@@ -41,8 +41,8 @@ impl WholeDatabases {
     #[inline]
     #[must_use]
     pub const fn database(self, number: usize) -> Database {
-        /// The distance between the slots of whole databases: [`SLOTS`] / golden ratio, which spreads them evenly over
-        /// the slots.
+        /// The distance between the slots of whole (unsharded) databases: [`SLOTS`] / golden ratio, which spreads them
+        /// evenly over the slots.
         const STEP: usize = 10_126;
         let is_whole = number < u16::BITS as usize && self.0 >> number & 1 == 1;
         Database { whole: self, slot: if is_whole { Some((number * STEP % SLOTS as usize) as u16) } else { None } }

@@ -1,4 +1,4 @@
-//! The program's allocator, and the controls that the node uses. See the manual of jemalloc, "MALLCTL NAMESPACE".
+//! The binary's allocator, and the controls that the node uses. See the manual of jemalloc, "MALLCTL NAMESPACE".
 #![allow(unsafe_code, reason = "the allocator's own interface")]
 
 use std::{

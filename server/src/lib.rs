@@ -1,4 +1,4 @@
-//! The node of the `rondache` program, for a service that embeds it: see [`Node::start`].
+//! The node of the `rondache` binary, for a service that embeds it: see [`Node::start`].
 //!
 //! The libraries that make up a node are in `server/crates/`. `ARCHITECTURE.md` lists them.
 

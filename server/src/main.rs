@@ -44,7 +44,7 @@ const EXIT_USAGE: u8 = 2;
 /// The exit code after an interrupt that shells expect.
 const EXIT_INTERRUPTED: i32 = 130;
 
-/// Tells the program, when it has started itself again for a merge, how many keys it has dropped.
+/// Tells the binary, when it has started itself again for a merge, how many keys it has dropped.
 const MERGED_KEYS_ENV_VAR: &str = "KEYS_DROPPED_BY_RONDACHE";
 
 fn main() -> ExitCode {
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
 
 /// Makes glibc resolve host names only by /etc/hosts and DNS. Otherwise the statically linked glibc would load the
 /// other plugins that /etc/nsswitch.conf names. Those plugins are built for the machine's own glibc, and may crash this
-/// program.
+/// binary.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "glibc's own interface")]
 fn disable_nss_host_plugins() {
@@ -160,7 +160,7 @@ fn serve(mut settings: Settings) -> Result<(), Box<dyn Error>> {
     node.cluster.control.loss().map_or(Ok(()), |loss| Err(loss.into()))
 }
 
-/// Starts the program again as a daemon. Returns `true` if it did, so that this process should exit. Returns `false` in
+/// Starts the binary again as a daemon. Returns `true` if it did, so that this process should exit. Returns `false` in
 /// the daemon itself, and under systemd.
 fn daemonize(settings: &Settings) -> Result<bool, Box<dyn Error>> {
     const DAEMON_MARKER_ENV_VAR: &str = "IS_RONDACHE_DAEMON";

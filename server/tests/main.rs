@@ -1,4 +1,4 @@
-//! Tests of nodes over real sockets. They are one program, because Cargo links each test program
+//! Tests of nodes over real sockets. They are one binary, because Cargo links each test binary
 //! separately, and runs one after another.
 
 mod node;

@@ -17,7 +17,7 @@ pub const RONDACHE_NAME: &str = "rondache";
 #[derive(Debug, Clone, Args)]
 pub struct ServerArgs {
     /// A further server, as NAME=COMMAND_LINE; `{port}` in it stands for the port, other command lines get the options
-    /// of redis-server, or of rondache when the program is called so
+    /// of redis-server, or of rondache when the binary is called so
     #[arg(long = "server", value_name = "NAME=COMMAND_LINE")]
     servers: Vec<ServerSpec>,
     /// This project's server

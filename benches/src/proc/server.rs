@@ -17,7 +17,7 @@ use crate::proc::{guard, usage};
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Below the ephemeral range, where an outgoing connection could take the port of a server that restarts.
 const PORTS: Range<u16> = 3000..6000;
-/// Programs that are looked for on PATH.
+/// Binaries that are looked for on PATH.
 const KNOWN_SERVERS: [&str; 4] = ["valkey-server", "redis-server", "keydb-server", "dragonfly"];
 
 /// The command-line options that a server understands.
@@ -36,7 +36,7 @@ pub enum Dialect {
 pub struct ServerSpec {
     /// The name in reports.
     pub name: String,
-    /// The program.
+    /// The binary.
     pub program: PathBuf,
     /// The arguments that the user gave. Those for the port and the threads are added according to `dialect`.
     pub arguments: Vec<String>,
@@ -64,7 +64,7 @@ impl FromStr for ServerSpec {
 }
 
 impl ServerSpec {
-    /// A server that `program` starts. Its dialect follows from the program's name and the arguments.
+    /// A server that `program` starts. Its dialect follows from the binary's name and the arguments.
     pub fn new(name: &str, program: PathBuf, arguments: Vec<String>) -> Self {
         let file = program.file_name().map(|file| file.to_string_lossy().into_owned()).unwrap_or_default();
         let dialect = if arguments.iter().any(|argument| argument.contains("{port}")) {
@@ -157,7 +157,7 @@ impl ServerSpec {
 /// A running server; dropping it ends it.
 #[derive(Debug)]
 pub struct Server {
-    /// The program and arguments that the server was started with.
+    /// The binary and arguments that the server was started with.
     pub spec: ServerSpec,
     /// Where the server listens.
     pub addr: SocketAddr,

@@ -57,7 +57,7 @@ impl<K, V, C> TableBuilder<K, V, C> {
     }
 
     /// Keeps about this many decoded values in this process, too. The nodes report changes, usually within a
-    /// millisecond. If a connection fails without notice, an old value is returned for at most a second.
+    /// millisecond. If a connection fails without notice, a stale value is returned for at most a second.
     pub fn local(mut self, entries: u64) -> Self {
         self.settings.local_entries = entries;
         self

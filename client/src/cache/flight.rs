@@ -84,7 +84,7 @@ impl<V, E> Flights<V, E> {
         Arc::new(Flight { flights: Arc::clone(&self.0), name: name.clone(), progress, is_claimed: false.into() })
     }
 
-    /// Unregisters the running load of an invalidated key, because it may have read the old value. The load goes on,
+    /// Unregisters the running load of an invalidated key, because it may have read the stale value. The load goes on,
     /// but later callers start a new one.
     pub(super) fn detach(&self, name: &[u8]) {
         self.0.lock().remove(name);

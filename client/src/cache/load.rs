@@ -527,7 +527,7 @@ impl<K, V: Send + Sync + 'static, E: Send + Sync> InvalidationListener for Table
     }
 
     fn on_local_invalidation(&self, target: &Target) {
-        // Detach running loads first. Otherwise they could put their old values into `unstored` after the removal.
+        // Detach running loads first. Otherwise they could put their stale values into `unstored` after the removal.
         match target {
             Target::Key(name) if name.starts_with(self.prefix.as_bytes()) => {
                 self.flights.detach(name);

@@ -132,7 +132,7 @@ impl CacheState {
     /// Deletes the keys once. Keys whose deletion failed stay in `targets`.
     async fn delete(&self, targets: &mut Vec<Target>) -> Result<(), ClientError> {
         let results = join_in_chunks(targets.iter(), |target| self.store.delete(target)).await;
-        // Drop the local copies again: a read during the deletion may have cached the old value.
+        // Drop the local copies again: a read during the deletion may have cached the stale value.
         targets.iter().for_each(|target| self.tables.for_each(|table| table.on_local_deletion(target)));
         let mut failures = results.iter().map(Result::is_err);
         targets.retain(|_| failures.next() == Some(true));

@@ -138,8 +138,8 @@ where
     /// origin has committed a change. Once it has begun, the removal goes on even if the future is dropped.
     ///
     /// # Errors
-    /// Fails if the nodes may still have the old value. The cache then keeps trying in the background, until that value
-    /// has expired or the process ends. It does so for up to 100,000 keys.
+    /// Fails if the nodes may still have the stale value. The cache then keeps trying in the background, until that
+    /// value has expired or the process ends. It does so for up to 100,000 keys.
     pub async fn invalidate<Q: TableKey<N> + ?Sized, const N: usize>(&self, key: &Q) -> Result<(), ClientError>
     where
         K: Borrow<Q>,

@@ -149,7 +149,7 @@ struct SocketLoop<'a, S> {
     /// Set when the server has said that it is a replica. Its name may lead to the new primary by now. So the
     /// connection sends nothing more, and ends after its last reply.
     read_only: Option<ServerError>,
-    /// Tells of that reply on other connections. One that only reads would never get it, and would read old values.
+    /// Tells of that reply on other connections. One that only reads would never get it, and would read stale values.
     demoted: watch::Receiver<Option<(Arc<str>, ServerError)>>,
     /// Whether this task has already yielded before the next write. It yields once, so that other tasks can add their
     /// requests to that write.

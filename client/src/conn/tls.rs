@@ -18,7 +18,7 @@ use crate::{
     error::{ConfigError, LinkError},
 };
 
-/// Returns settings that trust only these authorities. `pem` contains their certificates.
+/// Returns settings that trust only these CAs. `pem` contains their certificates.
 pub(crate) fn config_from_ca_pem(pem: &[u8]) -> Result<ClientConfig, ConfigError> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem) {
@@ -31,7 +31,7 @@ pub(crate) fn config_from_ca_pem(pem: &[u8]) -> Result<ClientConfig, ConfigError
     config_from_roots(roots)
 }
 
-/// Returns settings that trust the system's authorities, or those in `SSL_CERT_FILE`.
+/// Returns settings that trust the system's CA certificates, or those in `SSL_CERT_FILE`.
 pub(crate) fn config_from_system_roots() -> Result<ClientConfig, ConfigError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -44,7 +44,7 @@ pub(crate) fn config_from_system_roots() -> Result<ClientConfig, ConfigError> {
 }
 
 fn config_from_roots(roots: RootCertStore) -> Result<ClientConfig, ConfigError> {
-    // Choose the crypto provider explicitly, because rustls's default depends on the other crates in the program.
+    // Choose the crypto provider explicitly, because rustls's default depends on the other crates in the binary.
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions();
     let builder = builder.map_err(|_| ConfigError::Tls("no protocol version is supported"))?;

@@ -206,7 +206,7 @@ pub enum LinkError {
     /// The callback of [`ClientBuilder::credentials`](crate::ClientBuilder::credentials) has failed.
     #[error("the credentials are not available: {0}")]
     Credentials(#[source] SharedError<Box<dyn std::error::Error + Send + Sync>>),
-    /// The node's certificate is not trusted: it is from an unknown authority, for another name, or expired.
+    /// The node's certificate is not trusted: it is from an unknown CA, for another name, or expired.
     #[error("{0}; check the CA certificates that the client was given, and that the seed is a name in the certificate")]
     Certificate(Arc<str>),
     /// The TLS handshake failed.

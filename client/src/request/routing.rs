@@ -109,7 +109,7 @@ impl Cmd {
         RequestError::Arguments(String::from_utf8_lossy(self.name()).into_owned())
     }
 
-    /// Returns an error for commands that would change the state of a shared connection.
+    /// Returns an error for commands that would change the state of a multiplexed connection.
     pub(crate) fn check_safe_on_shared_connection(&self) -> Result<(), RequestError> {
         // Fast path for unknown and single-key commands. No single-key command changes the connection's state. WATCH
         // does, but it counts as a multi-key command.

@@ -27,7 +27,7 @@ use crate::conn::Conn;
 use crate::metrics::commands::NodeMetrics;
 use crate::policy::NodeLoad;
 
-/// A node with its shared connections.
+/// A node with its multiplexed connections.
 pub(crate) struct NodeLink {
     pub(crate) addr: HostPort,
     conns: Box<[Conn]>,

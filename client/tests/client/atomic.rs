@@ -82,7 +82,8 @@ async fn a_watch_does_not_survive_its_connection() {
     client.set("k", 1).await.expect("SET");
     let watch = client.watch("k").await.expect("WATCH");
     client.cmd(Cmd::new("CLIENT").arg("KILL").arg("SKIPME").arg("yes")).await.expect("CLIENT KILL");
-    // Use a new client: the first client's shared connection was killed, too, and a write on it would not be retried.
+    // Use a new client: the first client's multiplexed connection was killed, too, and a write on it would not be
+    // retried.
     node.client().await.set("k", 5).await.expect("SET");
     // The transaction must not run. If the client reconnected, it would run without the WATCH and miss the change.
     assert!(!matches!(watch.transaction(cmd::incr("k")).await, Ok(Some(_))));

@@ -225,7 +225,7 @@ async fn user_who_may_only_read_and_write_has_a_cache() {
     run_command(&admin, "ACL SETUSER app resetkeys ~app:* -client|tracking").await;
 
     // Let `admin` take the key's lease. The table's GET must not wait for `admin` to load the value: a waiting GET
-    // would stall the shared connection.
+    // would stall the multiplexed connection.
     run_command(&admin, "SHIELD SET app: WAIT 30s LEASE 60s").await;
     run_command(&admin, "GET app:user:7").await;
 

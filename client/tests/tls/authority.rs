@@ -1,11 +1,11 @@
-//! An authority that signs certificates for nodes.
+//! A CA that signs certificates for nodes.
 
 use std::{fs, path::Path};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rondache_server::{ClientCertPolicy, TlsSettings};
 
-/// An authority that signs certificates.
+/// A CA that signs certificates.
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -20,7 +20,7 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Returns the authority's own certificate, which clients must trust.
+    /// Returns the CA's own certificate, which clients must trust.
     pub(crate) fn pem(&self) -> &str {
         &self.pem
     }

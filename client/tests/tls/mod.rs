@@ -20,7 +20,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Port 0 lets the operating system choose the node's ports.
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// A node in this process with TLS, and the authority that has signed its certificate.
+/// A node in this process with TLS, and the CA that has signed its certificate.
 struct TlsNode {
     node: RunningNode,
     authority: Authority,
@@ -208,7 +208,7 @@ async fn without_anybody_to_trust_no_client_is_built() {
         Err(ClientError::Config(error)) => error,
         other => panic!("{other:?}"),
     };
-    // The system's authorities are the default.
+    // The system's CA certificates are the default.
     assert!(Client::builder().seed("rediss://127.0.0.1:1").build_lazy().is_ok());
     for pem in ["", "no PEM", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
         let builder = Client::builder().seed("rediss://127.0.0.1:1").tls_authorities(pem);

@@ -51,10 +51,10 @@ struct Options {
     /// Chooses the order of the faults, their nodes, and the clients' commands [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// The nodes' program [default: TEST_NODE_BINARY, or the `rondache` beside this program]
+    /// The nodes' binary [default: TEST_NODE_BINARY, or the `rondache` beside this binary]
     #[arg(long)]
     program: Option<PathBuf>,
-    /// The program that replaces it in the upgrade [default: the same]
+    /// The binary that replaces it in the upgrade [default: the same]
     #[arg(long)]
     upgrade_to: Option<PathBuf>,
     /// The library that steps a node's clock
@@ -102,7 +102,7 @@ fn main() -> io::Result<ExitCode> {
     let breaches = modes.iter().flatten().flat_map(|round| &round.breaches).count();
     let delays = modes.iter().flatten().flat_map(|round| &round.records).map(|record| record.delay);
     let summary = format!(
-        "Seed {seed}, {} s on {} processors, upgrade to {} program. A client woke up {} ms late at most. \
+        "Seed {seed}, {} s on {} CPUs, upgrade to {} binary. A client woke up {} ms late at most. \
          **Keys that break a promise: {breaches}.**",
         began.elapsed().as_secs(),
         thread::available_parallelism()?,

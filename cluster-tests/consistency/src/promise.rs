@@ -67,9 +67,9 @@ pub(crate) fn find_breach(mode: ConsistencyMode, event: &FaultTimeline, record: 
     let may_keep_outdated_value = promise == Promise::OnlyLatestWritesLost && event.fault == Fault::Kill;
     for (loss, time) in losses::find_in(record) {
         match loss {
-            Loss::UndoneWrite if !may_keep_outdated_value => return Some("an old value stays"),
+            Loss::UndoneWrite if !may_keep_outdated_value => return Some("a stale value stays"),
             Loss::OldRead if !may_keep_outdated_value && time > event.calm && mode.read_from == "owner" => {
-                return Some("an old value was read in a calm cluster");
+                return Some("a stale value was read in a calm cluster");
             }
             Loss::StaleCopy => return Some("a client-side cache was not invalidated"),
             Loss::StaleShielded
@@ -137,7 +137,7 @@ fn history_without_allowed_anomalies(
 
         // Add a DEL that may or may not have run. The frozen node's last writes may have been lost in the failover.
         // When the node continues, the cluster deletes the string keys that these writes had overwritten, so that their
-        // old values do not stay.
+        // stale values do not stay.
         if event.fault == Fault::Freeze && matches!(record.workload, Workload::Register | Workload::Lock) {
             let machine = event.victim;
             let sent = event.repair;

@@ -161,7 +161,7 @@ impl<'a> Client<'a> {
             if self.connect() {
                 self.run_one_operation();
             } else {
-                // Back off: refused connections cost more processor time than requests.
+                // Back off: refused connections cost more CPU time than requests.
                 thread::sleep(3 * TICK);
             }
         }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The timeout for a node to be ready, to leave, or to agree with the others. It usually takes seconds, but can take
-/// longer for an unoptimised node that shares its processors with clients.
+/// longer for an unoptimised node that shares its CPUs with clients.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pause between two checks of another process, for which there is no event to wait for.
@@ -43,7 +43,7 @@ pub struct NodeProcess {
     pub program: PathBuf,
 }
 
-/// The `rondache` binary: that in `TEST_NODE_BINARY`, or the one next to this program.
+/// The `rondache` binary: that in `TEST_NODE_BINARY`, or the one next to this binary.
 ///
 /// # Panics
 /// If the binary does not exist. `cargo build` creates it.
@@ -175,7 +175,7 @@ impl NodeProcess {
         self.child.id()
     }
 
-    /// The processor time of the process so far, user and system.
+    /// The CPU time of the process so far, user and system.
     pub fn cpu_time(&self) -> Duration {
         cpu_time_of(self.child.id())
     }
@@ -373,7 +373,7 @@ fn spawn(mut command: Command, addr: SocketAddr, arguments: &[String], dir: &Pat
         .expect("the binary starts")
 }
 
-/// The processor time of a process so far, user and system.
+/// The CPU time of a process so far, user and system.
 pub fn cpu_time_of(pid: u32) -> Duration {
     /// `_SC_CLK_TCK` on every Linux system.
     const TICKS_PER_SECOND: u64 = 100;

@@ -1,4 +1,4 @@
-//! Clients saturate every processor, and no node may be considered dead.
+//! Clients saturate every CPU, and no node may be considered dead.
 
 use std::{
     fmt, io,
@@ -16,7 +16,7 @@ use crate::{
 };
 
 const NODES: usize = 3;
-/// Clients per node and processor.
+/// Clients per node and CPU.
 const CLIENTS_PER_PROCESSOR: usize = 4;
 
 /// Counters that grow when nodes suspect each other.
@@ -63,7 +63,7 @@ impl SuspicionCounters {
 pub struct Report {
     /// The duration of the load.
     pub lasted: Duration,
-    /// The percentage of processor time that was used.
+    /// The percentage of CPU time that was used.
     pub busy_percent: f64,
     /// The clients' results.
     pub clients: FloodStats,
@@ -74,7 +74,7 @@ pub struct Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "lasted                   {:?}", self.lasted)?;
-        writeln!(f, "processors busy          {:.1} %", self.busy_percent)?;
+        writeln!(f, "CPUs busy                {:.1} %", self.busy_percent)?;
         writeln!(f, "requests a second        {:.0}", self.clients.answered as f64 / self.lasted.as_secs_f64())?;
         writeln!(f, "errors                   {}", self.clients.errors)?;
         writeln!(f, "slots taken over         {}", self.suspicion_counters.takeovers)?;
@@ -84,7 +84,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Saturates all processors for this duration, through every node of a cluster of three.
+/// Saturates all CPUs for this duration, through every node of a cluster of three.
 ///
 /// # Errors
 /// The figures of a node or of the system cannot be read.
@@ -108,7 +108,7 @@ pub async fn run(lasting: Duration) -> Result<Report, WireError> {
     Ok(Report { lasted, busy_percent, clients, suspicion_counters })
 }
 
-/// The time of all processors since the system's start, in ticks.
+/// The time of all CPUs since the system's start, in ticks.
 struct ProcessorTime {
     idle: u64,
     all: u64,

@@ -11,7 +11,7 @@ const names = Array.from({ length: KEYS }, (_, number) => `key:${number}`);
 
 async function open(port) {
   const cluster = createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${port}` }], useReplicas: true });
-  // Connections to a node that dies: the client mends them itself.
+  // Connections to a node that dies: the client fixes them itself.
   cluster.on("error", () => {});
   return cluster.connect();
 }

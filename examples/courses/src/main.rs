@@ -48,7 +48,7 @@ struct Options {
     /// Pages that visitors request each second
     #[arg(long, default_value_t = 2000, value_parser = value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// The nodes' program (default: the one beside this program)
+    /// The nodes' binary (default: the one beside this binary)
     #[arg(long)]
     rondache: Option<PathBuf>,
     /// Start the invalidator. Only for a temporary PostgreSQL: this prints its password, and leaves a replication slot

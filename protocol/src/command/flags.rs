@@ -46,7 +46,8 @@ bitflags! {
         const NO_MANDATORY_KEYS = 1 << 18;
         /// Not allowed while data is loaded in the background.
         const NO_ASYNC_LOADING = 1 << 19;
-        /// A read that the shield protects: on a miss, its client may get the lease to load the value.
+        /// A read that the shield (stampede protection) covers: on a miss, its client may get the lease to load the
+        /// value.
         const SHIELDED = 1 << 22;
         /// Invalidates one cached key. The reply may wait for a replica, even without `write-acks` or a shield rule.
         const INVALIDATES = 1 << 23;

@@ -10,7 +10,7 @@ use std::{
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// The argument with which this program builds the unchanged Lua.
+/// The argument with which this binary builds the unchanged Lua.
 const BUILD_UNPATCHED_ARG: &str = "unchanged";
 
 fn main() -> Result<()> {

@@ -9,7 +9,7 @@ use rondache_node::Node;
 use rondache_protocol::resp::client::encode_request;
 use rondache_server::{LocalNode, Settings};
 
-/// The same allocator as in the `rondache` program. Without it a node cannot measure its memory.
+/// The same allocator as in the `rondache` binary. Without it a node cannot measure its memory.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

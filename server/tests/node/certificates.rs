@@ -12,14 +12,14 @@ use tokio_rustls::rustls::{
     version::{TLS12, TLS13},
 };
 
-/// A directory with `ca.crt`, the certificate of an authority, and the certificates that this authority has signed.
+/// A directory with `ca.crt`, a CA certificate, and the certificates that this CA has signed.
 pub(crate) struct Certificates {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Certificates {
-    /// Creates a certificate authority, and issues a certificate for a node.
+    /// Creates a CA, and issues a certificate for a node.
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -31,7 +31,7 @@ impl Certificates {
         certificates
     }
 
-    /// Creates an intermediate authority, which signs all further certificates. Returns its certificate in PEM format.
+    /// Creates an intermediate CA, which signs all further certificates. Returns its certificate in PEM format.
     pub(crate) fn delegate_to(&mut self, name: &str) -> String {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -60,7 +60,7 @@ impl Certificates {
         self.dir.path().join(file).to_str().unwrap().to_owned()
     }
 
-    /// The settings of a client that trusts the authority. It uses the certificate `name`, if there is one.
+    /// The settings of a client that trusts the CA. It uses the certificate `name`, if there is one.
     pub(crate) fn client_config(
         &self,
         versions: &[&'static SupportedProtocolVersion],

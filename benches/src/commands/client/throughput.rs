@@ -54,7 +54,7 @@ impl Samples {
 
 /// Measures one client for one round, in a child process.
 fn run_worker_process(args: &ClientArgs, cluster: &Deployment, contender: Contender) -> Result<ClientRoundResult> {
-    let program = std::env::current_exe().context(|| "finding this program".into())?;
+    let program = std::env::current_exe().context(|| "finding this binary".into())?;
     let figures = [
         ("--tasks", args.tasks.to_string()),
         ("--threads", args.threads.to_string()),

@@ -103,7 +103,7 @@ impl RemoteStore {
     pub(super) async fn fill(&self, name: &Bytes, token: &Token, value: &[u8], ttl_ms: u64) -> Result<bool, Failure> {
         let start = match token {
             Token::Lease(token) => key_command("FILL", name, Purpose::Table).arg(token),
-            // Without a lease, nothing stops a delayed SET from bringing an old value back. So use
+            // Without a lease, nothing stops a delayed SET from bringing a stale value back. So use
             // `Purpose::Application`, whose retry rules are stricter.
             Token::Unchecked | Token::IfMissing => key_command("SET", name, Purpose::Application),
         };

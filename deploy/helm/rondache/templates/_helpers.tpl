@@ -100,7 +100,7 @@ sentinel: 26379
 {{- include "rondache.memory" . | include "rondache.toMi" -}}
 {{- end -}}
 
-{{/* Converts a quantity of processors, such as 0.5 or 500m, to thousandths. */}}
+{{/* Converts a quantity of CPUs, such as 0.5 or 500m, to thousandths. */}}
 {{- define "rondache.toMilliCpu" -}}
 {{- mulf (toString . | trimSuffix "m") (toString . | hasSuffix "m" | ternary 1 1000) | int -}}
 {{- end -}}

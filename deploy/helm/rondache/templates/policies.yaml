@@ -25,7 +25,7 @@ spec:
       resource:
         name: cpu
         target: { type: Utilization, averageUtilization: {{ .Values.autoscaling.cpuPercent }} }
-  # Moving slots takes processor time, which must not cause the next move.
+  # Moving slots takes CPU time, which must not cause the next move.
   behavior:
     scaleUp: { stabilizationWindowSeconds: 120, policies: [{ type: Pods, value: 2, periodSeconds: 300 }] }
     scaleDown: { stabilizationWindowSeconds: 1800, policies: [{ type: Pods, value: 1, periodSeconds: 600 }] }

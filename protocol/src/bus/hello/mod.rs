@@ -56,7 +56,7 @@ const PADDING_LEN: usize = 9000;
 /// The longest name of a cluster, a node or a zone, in bytes.
 pub const NAME_LEN_MAX: usize = 64;
 
-/// The name of the protocol in Noise's notation. AES-256-GCM is the fastest cipher on processors with AES instructions.
+/// The name of the protocol in Noise's notation. AES-256-GCM is the fastest cipher on CPUs with AES instructions.
 const NOISE_PROTOCOL_NAME: &str = "Noise_NNpsk2_25519_AESGCM_SHA256";
 /// The handshake message that mixes in the pre-shared key: the 2 in `NNpsk2`.
 const PSK_POSITION: u8 = 2;

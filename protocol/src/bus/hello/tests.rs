@@ -65,7 +65,7 @@ fn members_exchange_identity_and_purpose() {
     assert_eq!((at_dialer.purpose, at_accepter.purpose), (purpose, purpose));
 }
 
-/// The dialer's side is hard-coded as in release 0.3. It must not change while this program speaks version 3.
+/// The dialer's side is hard-coded as in release 0.3. It must not change while this binary speaks version 3.
 #[test]
 fn dialer_of_version_3_is_understood() {
     let (accepter, greeting) = Accepter::start(local_node(2, Some(9), "s")).unwrap();

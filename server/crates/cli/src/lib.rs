@@ -1,4 +1,4 @@
-//! The commands of the `rondache` program. `serve` runs a node, and `demo` runs a whole cluster in one process.
+//! The commands of the `rondache` binary. `serve` runs a node, and `demo` runs a whole cluster in one process.
 //! `status`, `doctor`, `advise`, `call`, `admit`, `leave`, `stop`, `forget`, `weight`, `import` and `export` talk to a running node. `check` reads a configuration.
 //! `secret`, `completions` and `manual` print what their names say.
 
@@ -113,7 +113,7 @@ pub struct Target {
 /// How a tool connects with TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TargetTls {
-    /// The file with the authorities that may have signed the node's certificate.
+    /// The file with the certificates of the CAs that may have signed the node's certificate.
     pub(crate) authorities: PathBuf,
     /// The files with the tool's own certificate and key.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -134,7 +134,7 @@ pub fn arguments() -> impl Iterator<Item = OsString> {
     args.into_iter()
 }
 
-/// Parses a command line, which starts with the program's name, and the environment.
+/// Parses a command line, which starts with the binary's name, and the environment.
 ///
 /// # Errors
 /// Wrong usage, a request for help, or settings that cannot be read.

@@ -57,13 +57,13 @@ pub(crate) fn begin_tls(node: &str, tls: &TargetTls) -> io::Result<ClientConnect
     ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)
 }
 
-/// Also accepts a server that presents the very certificate of an authority, under any name: with that key the server
+/// Also accepts a server that presents the very certificate of a CA, under any name: with that key the server
 /// could sign a certificate for the name.
 #[derive(Debug)]
 struct ServerVerifier {
     usual: Arc<WebPkiServerVerifier>,
     authorities: Vec<CertificateDer<'static>>,
-    /// The file with the authorities.
+    /// The file with the CA certificates.
     file: String,
 }
 

@@ -19,7 +19,7 @@ pub(crate) struct CommandLine {
     pub(crate) given: Vec<RawSetting>,
 }
 
-/// Parses a command line, which starts with the program's name.
+/// Parses a command line, which starts with the binary's name.
 pub(crate) fn read(args: impl IntoIterator<Item = OsString>) -> Result<CommandLine, ConfigError> {
     let matches = command().try_get_matches_from(args)?;
     let matches = matches.subcommand().map_or(&matches, |(_, matches)| matches);

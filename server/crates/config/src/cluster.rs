@@ -78,7 +78,7 @@ pub struct ClusterSettings {
     pub sentinel_port: u16,
     /// `sentinel-name`
     pub sentinel_name: String,
-    /// Whether the node runs as the `rondache` program, and is not embedded in a service. Only then does it keep files
+    /// Whether the node runs as the `rondache` binary, and is not embedded in a service. Only then does it keep files
     /// in `dir`, watch its container's memory limit, and restart itself to merge into another cluster.
     pub has_own_process: bool,
     /// `node-name`
@@ -122,7 +122,7 @@ pub struct ClusterSettings {
     pub upgrade_delay_ms: Option<u64>,
     /// The cluster version, from the catalog. 0: not known yet.
     pub version: u16,
-    /// The lowest and the highest cluster version that this program supports.
+    /// The lowest and the highest cluster version that this binary supports.
     pub versions: (u16, u16),
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn has_conf_extension(path: &Path) -> bool {
 }
 
 impl CommandLine {
-    /// Parses the command line in Redis's style if the program is named `redis-server` or `valkey-server`, or is given
+    /// Parses the command line in Redis's style if the binary is named `redis-server` or `valkey-server`, or is given
     /// a `.conf` file. Otherwise returns `None`. `named` is the file in `RONDACHE_CONFIG`.
     pub fn parse_if_redis_style(args: &[OsString], named: Option<&Path>) -> Option<Self> {
         let mut words: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();

@@ -250,7 +250,7 @@ pub struct Settings {
     pub cluster: ClusterSettings,
     /// The settings of snapshots.
     pub snapshots: SnapshotSettings,
-    /// `daemonize`, `pidfile` and `logfile`. Only the `rondache` program uses them, not an embedded node.
+    /// `daemonize`, `pidfile` and `logfile`. Only the `rondache` binary uses them, not an embedded node.
     pub process: ProcessSettings,
     /// Set if the node was started as `redis-server`, as `valkey-server`, or with a redis.conf.
     pub as_redis: Option<RedisCompat>,

@@ -132,7 +132,7 @@ pub struct Catalog {
     /// Whether the node's configuration named the default user before the last restart or reload.
     had_password: bool,
     started_ms: u64,
-    /// The cluster versions that this program speaks.
+    /// The cluster versions that this binary speaks.
     versions: (u16, u16),
     /// The catalog saved by the previous run. It may be outdated, so it is set aside until the node has the current
     /// catalog.
@@ -295,7 +295,7 @@ impl Catalog {
         };
 
         // If the saved catalog names no cluster version, the cluster has the first one. A restart must not make it jump
-        // to this program's newest version.
+        // to this binary's newest version.
         let mut items = self.merge(vec![cluster_version_entry(super::version::FIRST_VERSION)]);
         items.extend(self.merge(changes));
         if self.is_initialized() {
@@ -526,7 +526,7 @@ impl Catalog {
         hash.digest()
     }
 
-    /// Applies items to the settings. A value that this program cannot read causes a warning: a setting or rule is then
+    /// Applies items to the settings. A value that this binary cannot read causes a warning: a setting or rule is then
     /// skipped, and a user loses all permissions.
     pub(crate) fn apply(&self, settings: &mut Settings, items: &[ItemKey]) {
         for item @ (kind, name) in items {

@@ -210,7 +210,7 @@ impl Obstacles {
         self.groups.lock().iter().filter(|group| group.recent_calls() > 0).cloned().collect()
     }
 
-    /// Takes the groups of the last run, except those that the databases in `whole` have mended.
+    /// Takes the groups of the last run, except those that the databases in `whole` have fixed.
     pub fn restore(&self, saved: &[ObstacleGroup], whole: WholeDatabases) {
         let remains =
             |it: &&ObstacleGroup| it.cause == Some(ObstacleCause::NeedsOneNode) || whole.bits() >> it.db & 1 == 0;

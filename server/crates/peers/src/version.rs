@@ -13,7 +13,7 @@ use rondache_protocol::bus::identity::Identity;
 /// The version of a cluster whose catalog names none.
 pub const FIRST_VERSION: u16 = 3;
 
-/// Checks that a program which supports the cluster versions `min` to `max` can be a member of a cluster at `version`.
+/// Checks that a binary which supports the cluster versions `min` to `max` can be a member of a cluster at `version`.
 ///
 /// # Errors
 /// `version` is outside the range. The text includes the remedy.

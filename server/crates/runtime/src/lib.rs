@@ -10,7 +10,7 @@
 //! | [`replication`] | effects to replicas, copies of slots |
 //! | [`remote`] | requests for other nodes: links, retries, merged replies |
 //!
-//! Public are only the parts that the program, the simulation and the fuzz targets put together.
+//! Public are only the parts that the binary, the simulation and the fuzz targets put together.
 
 pub mod lifecycle;
 pub mod net;

@@ -19,7 +19,7 @@ use self::{
     survey::RecentTraffic,
 };
 
-/// The release of this program.
+/// The release of this binary.
 pub const RELEASE: [u16; 3] = {
     const fn parse_version_part(digits: &str) -> u16 {
         let Ok(number) = u16::from_str_radix(digits, 10) else { panic!("Cargo checks versions") };
@@ -143,7 +143,7 @@ pub struct MemberStatus {
     pub generation: u64,
     /// The member's display name.
     pub name: String,
-    /// The member's program's release.
+    /// The member's binary's release.
     pub release: String,
     /// The highest cluster version that the member supports.
     pub cluster_version_max: u16,

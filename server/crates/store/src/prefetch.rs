@@ -1,4 +1,4 @@
-//! The processor's prefetch instruction.
+//! The CPU's prefetch instruction.
 #![allow(unsafe_code)]
 
 /// Starts to load the cache line at `address`. Any address is allowed, because a prefetch never faults.

@@ -24,8 +24,8 @@ use crate::clusters::{
 /// Clients write multiples of this. So `value / VALUE_STEP` still identifies the write after later INCRs, as long as
 /// there are fewer than this many.
 const VALUE_STEP: i64 = 1000;
-/// How stale a read from a replica may be. A replica whose stream has broken serves old values until it reconnects, or
-/// its owner drops it.
+/// How stale a read from a replica may be. A replica whose stream has broken serves stale values until it reconnects,
+/// or its owner drops it.
 const REPLICA_STALENESS_MAX: Duration = Duration::from_secs(3);
 /// After a longer absence a node must run no write that has waited for it. This is the default `suspicion-timeout`.
 const SHORT_ABSENCE_MS_MAX: u64 = 1_200;

@@ -312,7 +312,7 @@ impl SimNode {
     pub(super) fn on_control(&mut self, now: Now, from: Identity, message: Control) {
         assert!(
             message.is_supported_by_version(self.membership.me().protocol.1),
-            "{message:?} has reached an older program"
+            "{message:?} has reached an older binary"
         );
         match message {
             Control::Members(exchange) => {

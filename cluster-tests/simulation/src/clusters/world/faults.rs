@@ -143,7 +143,7 @@ impl Faults {
         let may_be_unsent =
             self.freezes_ms.range(*write_ms.start()..=write_ms.end() + REPLICATION_LAG_MS_MAX).next().is_some();
         let is_in_last_second = self.blocked_ms.is_some_and(|since_ms| *write_ms.start() <= since_ms + LAST_SECOND_MS);
-        // A freeze alone does not excuse an old value: the frozen node knows that it may have missed writes.
+        // A freeze alone does not excuse a stale value: the frozen node knows that it may have missed writes.
         let is_unknown = may_be_unsent
             || self.has_cut
             || self.has_thin_links

@@ -1,5 +1,5 @@
 //! Keys of every type in a spread database. Each is written once before the faults of a round. Some are then deleted or
-//! overwritten once, by a random command at any node that executes their slot. So an old value that reappears stays
+//! overwritten once, by a random command at any node that executes their slot. So a stale value that reappears stays
 //! until the check finds it.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use rondache_protocol::{bus::identity::Identity, resp::value::Value};
 use super::{Guarantee, STEP_MS, World};
 use crate::clusters::{clients::hash_tag_of, node::SimNode};
 
-/// The database of the canary keys: keys that are written once and changed at most once, to detect lost keys and old
+/// The database of the canary keys: keys that are written once and changed at most once, to detect lost keys and stale
 /// values. The clients use database 0. If that is a whole database, slot 0 holds their keys and canary keys.
 const DB: usize = 1;
 const KEYS: usize = 150;
@@ -116,12 +116,12 @@ impl World {
     fn assert_old_value_gone(&self, key: &Key, node: &SimNode, is_excused: impl Fn(u64) -> bool) {
         let is_safe = key.outdated.is_some_and(|(_, at_ms)| !is_excused(at_ms));
         if is_safe && key.has_old_value_at(node) {
-            self.fail(&format!("{:?} serves the old value of {key:?}", node.identity));
+            self.fail(&format!("{:?} serves a stale value of {key:?}", node.identity));
         }
     }
 
     pub(super) fn probe_and_outdate_canary_keys(&mut self) {
-        // Skip the check after a partition or a second freeze, which both allow old values. Each side of a partition
+        // Skip the check after a partition or a second freeze, which both allow stale values. Each side of a partition
         // serves its own values. A second freeze can hide a write until that freeze ends.
         let mut missed = std::mem::take(&mut self.ledger.missed);
         missed.retain(|&(host, at)| {
@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// Checks the canary keys after a round. A deleted or overwritten key must not show its old value again. An
+    /// Checks the canary keys after a round. A deleted or overwritten key must not show its stale value again. An
     /// unchanged key may be lost only if the faults allow it, and the loss must have been reported.
     pub(super) fn check_canary_keys(&self) {
         let is_reported = self.last_loss_times_ms().any(|at_ms| !self.ledger.losses_before_ms.contains(&at_ms));

@@ -10,7 +10,7 @@ const OLD_PROGRAM_VERSIONS: (u16, u16) = VERSIONS;
 const NEW_PROGRAM_VERSIONS: (u16, u16) = (VERSIONS.0, VERSIONS.1 + 1);
 
 impl World {
-    /// Upgrades, rolls back, upgrades again, raises the cluster version, and checks that the old program cannot join.
+    /// Upgrades, rolls back, upgrades again, raises the cluster version, and checks that the old binary cannot join.
     /// `fault` causes one fault, and lets the cluster recover.
     pub(in crate::clusters) fn play_upgrade_and_rollback(&mut self, fault: fn(&mut Self)) {
         for program in [NEW_PROGRAM_VERSIONS, OLD_PROGRAM_VERSIONS, NEW_PROGRAM_VERSIONS] {
@@ -38,7 +38,7 @@ impl World {
         self.restart_with_program(host, OLD_PROGRAM_VERSIONS);
         self.run(3_000);
         if self.active_hosts().contains(&host) {
-            self.fail("a program that is too old has joined");
+            self.fail("a binary that is too old has joined");
         }
 
         self.end_node_process(host);

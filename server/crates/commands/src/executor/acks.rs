@@ -153,7 +153,7 @@ impl Executor<'_, '_> {
     }
 
     /// Returns and resets the flag that the last command has deleted or replaced a shielded key. If `true`, the reply
-    /// must wait for a replica, or a failover could revive the old value. Always `false` on a single node.
+    /// must wait for a replica, or a failover could revive the stale value. Always `false` on a single node.
     #[inline]
     pub(super) fn take_shield_invalidation(&mut self, out: &mut Vec<u8>) -> bool {
         if !self.ks.take_invalidation_flag() || !self.conditions.is_clustered {

@@ -53,7 +53,7 @@ use crate::handlers::{
 pub const BATCH_LEN_MAX: usize = 64;
 
 /// The largest number of keys that are prefetched for commands with several keys. More would evict each other from the
-/// processor's cache.
+/// CPU's cache.
 const PREFETCHED_KEYS_MAX: usize = 1024;
 
 /// Commands with more arguments than this get only their first key prefetched. This bounds the list of hashed keys.
@@ -241,7 +241,7 @@ impl Batch {
 
     /// Returns the offset from which `buf` has only read commands, or `None` if the last parsed request is not a read.
     /// Only these reads may wait for another client to load a missing key. An earlier read would hold up the writes
-    /// behind it, and on a shared connection one of those writes may store the awaited value.
+    /// behind it, and on a multiplexed connection one of those writes may store the awaited value.
     fn find_start_of_trailing_reads(&self, buf: &[u8], from: usize, is_full: bool) -> Option<usize> {
         let mut at = self.requests.last().filter(|last| is_read(last.command))?.end as usize;
         let other = self.requests.iter().rfind(|request| !is_read(request.command));

@@ -1,7 +1,7 @@
 //! The times of loads and leases.
 
 /// Some writers delete a key shortly before they commit to the origin. So a load that begins within this time after a
-/// deletion may still read the old value. A rule's `LAG` applies instead if it is longer.
+/// deletion may still read the stale value. A rule's `LAG` applies instead if it is longer.
 pub const DELETE_TO_COMMIT_GRACE_MS: u32 = 100;
 
 /// The low 32 bits of a Unix time in ms. A key's load record is forgotten long before the value wraps.

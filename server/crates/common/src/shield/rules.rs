@@ -42,7 +42,7 @@ pub struct Options {
     pub loads_max: u32,
     /// `JITTER`: the largest share, in percent, by which a relative TTL is shortened.
     pub jitter_percent: u8,
-    /// `LAG`: how long after a change the origin may still return the old value (ms).
+    /// `LAG`: how long after a change the origin may still return the stale value (ms).
     pub lag_ms: u32,
 }
 
@@ -92,7 +92,7 @@ pub struct RuleTimes {
     pub lease_ms: u32,
     /// `WAIT`: the longest time that a read waits for another client's load (ms).
     pub wait_ms: u32,
-    /// `LAG`: how long after a change the origin may still return the old value (ms).
+    /// `LAG`: how long after a change the origin may still return the stale value (ms).
     pub lag_ms: u32,
 }
 

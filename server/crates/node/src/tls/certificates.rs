@@ -36,7 +36,7 @@ pub enum TlsError {
     /// A parameter that is needed is empty.
     #[error("No {0} configured!")]
     Missing(&'static str),
-    /// Client certificates are required, but no certificate authority is configured.
+    /// Client certificates are required, but no CA is configured.
     #[error(
         "Either tls-ca-cert-file or tls-ca-cert-dir must be specified when tls-auth-clients is enabled! 'tls-auth-clients no' \
          accepts clients without a certificate"
@@ -297,7 +297,7 @@ fn load_authorities(settings: &TlsSettings) -> Result<Vec<CertificateDer<'static
     Ok(authorities)
 }
 
-/// Accepts clients whose certificates one of the authorities has signed.
+/// Accepts clients whose certificates one of the CAs has signed.
 fn client_cert_verifier(settings: &TlsSettings, provider: Arc<CryptoProvider>) -> Result<ClientVerifier, TlsError> {
     let authorities = load_authorities(settings)?;
     if authorities.is_empty() {

@@ -9,7 +9,7 @@ use tokio_rustls::rustls::{
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-/// Also accepts a client that presents the very certificate of an authority, as OpenSSL does. The handshake proves
+/// Also accepts a client that presents the very certificate of a CA, as OpenSSL does. The handshake proves
 /// that the client has its key, with which it could sign any other certificate.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {

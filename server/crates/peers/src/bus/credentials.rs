@@ -37,7 +37,7 @@ pub struct Credentials {
     admits: AddressCheck,
     /// The cluster's id and fixed parameters. Set once, when the node has joined or started a cluster.
     facts: OnceLock<ClusterFacts>,
-    /// The cluster version (0 if unknown), and the range of versions that this program supports.
+    /// The cluster version (0 if unknown), and the range of versions that this binary supports.
     versions: watch::Sender<(u16, (u16, u16))>,
     /// What [`Credentials::extend_timeout`] adds.
     extra_time: Duration,
@@ -135,12 +135,12 @@ impl Credentials {
         Some(self.versions.borrow().0).filter(|version| *version > 0)
     }
 
-    /// Checks that a program which supports the cluster versions `of_program` may join. If this node does not know the
+    /// Checks that a binary which supports the cluster versions `of_program` may join. If this node does not know the
     /// cluster version yet, waits for the catalog. No wait is needed if every possible version gives the same result:
-    /// this node supports only one, or the other program supports all that this node does.
+    /// this node supports only one, or the other binary supports all that this node does.
     ///
     /// # Errors
-    /// The program does not support the cluster version. The text includes the remedy.
+    /// The binary does not support the cluster version. The text includes the remedy.
     pub(crate) async fn check_version(&self, of_program: (u16, u16)) -> Result<(), String> {
         let mut versions = self.versions.subscribe();
         let known = versions

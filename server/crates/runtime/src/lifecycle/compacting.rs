@@ -25,7 +25,7 @@ const TIME_SLICE: Duration = Duration::from_micros(300);
 /// The time between two plans while there is work.
 const PLAN_INTERVAL: Duration = Duration::from_millis(10);
 /// The sleep when all is done. Written keys gather meanwhile, and are then compressed while the dictionary is in the
-/// processor's cache. Each written megabyte ends the sleep.
+/// CPU's cache. Each written megabyte ends the sleep.
 const IDLE_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Starts the thread, which ends with the node.

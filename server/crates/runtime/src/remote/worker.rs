@@ -20,7 +20,7 @@ use rondache_protocol::{
 
 use super::links::Links;
 
-/// The size of one read. Requests are parsed directly from this buffer, which stays in the processor's cache.
+/// The size of one read. Requests are parsed directly from this buffer, which stays in the CPU's cache.
 pub(crate) const READ_BUF_LEN: usize = 64 * 1024;
 
 /// Buffers and state that the connections of one worker share.

@@ -79,7 +79,7 @@ pub struct Replication {
     losses: Mutex<StreamFailures>,
     /// Set once the store has the cluster's hash seed and whole databases. Incoming streams wait for that, because a
     /// store with keys cannot change its seed. With a seed of its own, this node would not recognize the keys in other
-    /// nodes' change lists, and would keep their old values after a partition.
+    /// nodes' change lists, and would keep their stale values after a partition.
     pub(crate) is_store_seeded: tokio::sync::SetOnce<()>,
     /// The node's counters.
     pub stats: Arc<ReplicationStats>,

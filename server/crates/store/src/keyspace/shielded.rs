@@ -467,7 +467,7 @@ impl<'s> Keyspace<'s> {
         let expects_set = self.load_record_mut(key).is_some_and(|load| load.expects_set(times.lease_ms, now));
 
         // With `LEASE auto`, some loads take longer than the lease. If the key has changed during such a load, the SET
-        // that ends the load may bring the old value, even after the lease has expired.
+        // that ends the load may bring the stale value, even after the lease has expired.
         let is_outdated = rule.options.lease_ms.is_none()
             && self.load_record_mut(key).is_some_and(|load| load.expects_outdated_set(now));
 
@@ -539,8 +539,8 @@ impl<'s> Keyspace<'s> {
     }
 
     /// For how many more ms a loaded value counts as possibly outdated. The key may have changed while the shard had no
-    /// load record for it, and an origin with `LAG` returns the old value for a while after a change. The result is at
-    /// least 1 if the load `began` in that period of doubt, even if the period is over now.
+    /// load record for it, and an origin with `LAG` returns the stale value for a while after a change. The result is
+    /// at least 1 if the load `began` in that period of doubt, even if the period is over now.
     fn untracked_change_doubt_ms(&self, rule: &Rule, key: &Key<'_>, began: WrappingTime) -> u32 {
         let Some(loads) = &self.shard(key.shard()).loads else { return 0 };
         let [then_ms, left_ms] =
@@ -622,7 +622,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether a command has deleted or replaced the value of a protected key since the last call. A replica should
-    /// have that write before the client gets its reply, or a failover could revive the old value.
+    /// have that write before the client gets its reply, or a failover could revive the stale value.
     #[inline]
     pub fn take_invalidation_flag(&mut self) -> bool {
         std::mem::take(&mut self.shield.is_invalidating)
@@ -686,7 +686,7 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Deletes a key and invalidates all of its lease tokens. Even if no rule protects the key, the reply waits until a
-    /// replica has the deletion, so that a failover does not bring the old value back. Returns whether it existed.
+    /// replica has the deletion, so that a failover does not bring the stale value back. Returns whether it existed.
     pub fn invalidate_key(&mut self, key: &Key<'_>) -> bool {
         self.enable_lease_tokens();
         let existed = self.remove(key);
@@ -745,7 +745,7 @@ impl<'s> Keyspace<'s> {
 
 impl Store {
     /// Treats all keys as just changed, because a starting node does not know which ones really were. This matters for
-    /// rules with `LAG`, whose origin may still return the old value after a change.
+    /// rules with `LAG`, whose origin may still return the stale value after a change.
     pub fn treat_all_keys_as_changed(&self, now_ms: u64) {
         (0..crate::DATABASES).for_each(|db| self.invalidated.add(db, b"", now_ms));
     }

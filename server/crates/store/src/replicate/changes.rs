@@ -329,7 +329,7 @@ impl ChangeEntry {
 }
 
 /// A lower bound of the number of keys in `changes`, about a tenth too low. It takes far less time than
-/// `dedup_changes`, because its bitmap stays in the processor's first cache.
+/// `dedup_changes`, because its bitmap stays in the CPU's first cache.
 fn distinct_keys_lower_bound(changes: &[ChangeEntry]) -> usize {
     let mut seen = vec![0_u64; changes.len().div_ceil(16).next_power_of_two()];
     let mask = seen.len() - 1;

@@ -5,7 +5,7 @@
 //!              GET: nil, lease                SET
 //!   (nothing) ────────────────► being loaded ─────► loaded
 //!       ▲                          │    │ DEL, or a SET over a value
-//!       └──── LEASE has passed ────┘    └─► loads that began before may carry the old value: their SETs are in doubt
+//!       └──── LEASE has passed ────┘    └─► loads that began before may carry the stale value: their SETs are in doubt
 //! ```
 //! A SET does not say whether it comes from a client that loads or from one that has changed the origin. So the store
 //! looks at its own replies. It has a load to wait for once it has returned nil, and the first SET afterwards ends that
@@ -240,8 +240,8 @@ impl LoadRecord {
     /// Whether this is the lease holder's second read, which gets nil again. Some libraries (Spring) read twice before
     /// they load.
     ///
-    /// On a shared connection the second read may be another caller's, and the nil then causes a duplicate load. So
-    /// this returns `false` where a duplicate load does harm: if the value may be outdated, or if the previous lease
+    /// On a multiplexed connection the second read may be another caller's, and the nil then causes a duplicate load.
+    /// So this returns `false` where a duplicate load does harm: if the value may be outdated, or if the previous lease
     /// expired without a value (the origin may be down).
     fn is_holders_second_read(&self, found: KeyState, reader: Reader) -> bool {
         self.is_held_by(reader)
@@ -362,7 +362,7 @@ impl LoadRecord {
         }
     }
 
-    /// Records that the key was deleted or changed, so that running loads may carry the old value. Invalidates all
+    /// Records that the key was deleted or changed, so that running loads may carry the stale value. Invalidates all
     /// tokens, and forgets a cached absence.
     pub(crate) fn note_change(&mut self, times: RuleTimes, now: WrappingTime) {
         self.outdated_nil_at = self.nil_at;
@@ -400,7 +400,7 @@ impl LoadRecord {
         } else if times.lag_ms > 0 && !self.expects_set(times.lease_ms, now) {
             // The value is the same, but the origin may have changed: the previous SET, which stored this value, may
             // have come from a writer and not from a load. So restart the `LAG` period, because a lagging origin could
-            // still give the next load the old value.
+            // still give the next load the stale value.
             self.change_visible_at = self.change_visible_at.later_of(times.change_visible_at(now));
         }
 

@@ -19,7 +19,7 @@
 //! deletes the keys of a prefix.
 //!
 //! EXISTS never hides a due key, and delays its lease instead. Otherwise a client that deletes only what exists would
-//! leave the old value in the cache.
+//! leave the stale value in the cache.
 
 pub mod load;
 pub(crate) mod prefixes;

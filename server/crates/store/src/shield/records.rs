@@ -139,9 +139,9 @@ impl LoadRecords {
             .max(self.untracked_change_doubt_ms(times, now))
     }
 
-    /// Suppose a key without a load record has changed. For `LAG` the origin may still return its old value, and a load
-    /// that reads it may take another `LEASE`. Returns how much of that time is left (ms). Meanwhile loaded values may
-    /// be outdated, even with a valid token. 0 without a `LAG`.
+    /// Suppose a key without a load record has changed. For `LAG` the origin may still return its stale value, and a
+    /// load that reads it may take another `LEASE`. Returns how much of that time is left (ms). Meanwhile loaded values
+    /// may be outdated, even with a valid token. 0 without a `LAG`.
     pub(crate) fn untracked_change_doubt_ms(&self, times: RuleTimes, now: WrappingTime) -> u32 {
         let change = self.untracked_change_at.filter(|_| times.lag_ms > 0);
         change.map_or(0, |change| change.left_ms(times.lag_ms + times.lease_ms, now))

@@ -6,7 +6,7 @@
 //!
 //! If an entry's home bucket is full, the entry goes to the next bucket with room. Each bucket that it has passed
 //! counts it as an overflow. Removing the entry decrements these counts, so there are no tombstones. (After F14, but
-//! with linear probing, because the processor has usually loaded the next line already.)
+//! with linear probing, because the CPU has usually loaded the next line already.)
 //!
 //! **Crowding.** Keys that are loaded or deleted in hash order cover only a part of the hashes for a while. An array
 //! that is sized by their number has too few buckets in that part, and each operation would probe most of the entries.

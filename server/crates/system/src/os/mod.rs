@@ -17,7 +17,7 @@ pub use self::portable::*;
 pub struct CpuQuota {
     /// The CPU time that the container may use, divided by the elapsed time. Above zero.
     pub cores: f64,
-    /// How long the kernel has stopped the container for exceeding that, summed over the processors.
+    /// How long the kernel has stopped the container for exceeding that, summed over the CPUs.
     pub throttled: std::time::Duration,
 }
 
@@ -35,7 +35,7 @@ mod tests {
         let before = total(linux::user_and_system_cpu_time());
         let began = Instant::now();
         while total(linux::user_and_system_cpu_time()) < before + Duration::from_millis(50) {
-            assert!(began.elapsed() < Duration::from_secs(60), "the processor time does not grow");
+            assert!(began.elapsed() < Duration::from_secs(60), "the CPU time does not grow");
         }
 
         let earlier = total(portable::user_and_system_cpu_time());

@@ -84,7 +84,7 @@ impl Ctx<'_, '_> {
     /// Before a write, deletes those of its keys that the shield still serves past their TTL. Otherwise a counter or
     /// lock would outlive its TTL, and a replica, on which the key has expired, would compute another result. Commands
     /// such as DEL are exempt, so that their replies still count the key. FILL and RELEASE are exempt, so that a failed
-    /// load keeps the old value.
+    /// load keeps the stale value.
     #[inline(never)]
     pub(crate) fn expire_stale_keys(&mut self, args: &Args<'_>) {
         if self.spec.flags.contains(Flags::RUNS_COMMANDS) || matches!(self.spec.name, "fill" | "release" | "getdel") {

@@ -389,7 +389,7 @@ impl Coordination {
     }
 
     /// Raises the cluster version if that is due, and applies the settings that have changed since `before`. Shuts the
-    /// node down if this program does not support the cluster version.
+    /// node down if this binary does not support the cluster version.
     fn apply_catalog_changes(&mut self, before: &Arc<NodeSettings>) {
         self.node.cluster.catalog.raise_version_if_due(&self.view, &self.node.settings);
         let cluster = &self.node.settings.load().cluster;

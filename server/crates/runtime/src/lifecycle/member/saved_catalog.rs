@@ -45,7 +45,7 @@ pub(crate) struct CatalogFile {
     remembered: Option<SavedCatalog>,
 }
 
-/// Reads the catalog file. `None`: there is none. `versions` is the range of cluster versions that this program
+/// Reads the catalog file. `None`: there is none. `versions` is the range of cluster versions that this binary
 /// supports.
 fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
     let unreadable = |error: &dyn Display| {
@@ -59,7 +59,7 @@ fn read(path: &str, versions: (u16, u16)) -> Result<Option<Content>, String> {
     };
 
     let VersionHeader { cluster_version } = serde_json::from_slice(&bytes).map_err(|error| unreadable(&error))?;
-    // Accept a saved version that is too low for this program, because the cluster may have been upgraded since.
+    // Accept a saved version that is too low for this binary, because the cluster may have been upgraded since.
     version::check_compatible(cluster_version.max(versions.0), versions)
         .map_err(|reason| format!("{path}: {reason}"))?;
 

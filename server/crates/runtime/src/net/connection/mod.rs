@@ -1,6 +1,6 @@
 //! A client's connection: reads requests, executes them, and writes replies.
 //!
-//! 1. `poll_serve_batch` reads into the worker's buffer, which stays in the processor's cache. The connection itself needs
+//! 1. `poll_serve_batch` reads into the worker's buffer, which stays in the CPU's cache. The connection itself needs
 //!    memory only while a request is incomplete.
 //! 2. [`batch`](rondache_commands::executor::batch) executes the complete requests.
 //! 3. The replies are sent with one write. A long string is not copied into them, but sent from the store's memory.
@@ -569,7 +569,7 @@ impl Connection {
 
     /// Removes the client's state at other nodes and in the store.
     fn release_client_state(&mut self, worker: &mut Worker) {
-        // A shared connection lasts as long as its process. Other clients may load, and FILL on a new connection.
+        // A multiplexed connection lasts as long as its process. Other clients may load, and FILL on a new connection.
         if self.session.modes.is_shared {
             self.node.store.end_leases_of(self.session.client.id);
             worker.links.end_leases_of(self.session.client.id);

@@ -12,7 +12,7 @@
 //! A follower that cannot use the reply is sent by itself. Later requests for its slot wait until that is known.
 //!
 //! Keys under a rule of the shield are not merged: the reply depends on the reader, even if the key exists. The holder
-//! of a due key's lease gets nil again, while all others get the old value.
+//! of a due key's lease gets nil again, while all others get the stale value.
 
 use std::ops::Range;
 

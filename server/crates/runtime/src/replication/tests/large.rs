@@ -24,7 +24,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const KEYS: usize = 10_000_000;
 const STEP_CPU_TIME_MAX: Duration = Duration::from_millis(1);
 
-/// The kind and the processor time of each step.
+/// The kind and the CPU time of each step.
 #[derive(Default)]
 struct StepTimings(Vec<(&'static str, Duration)>);
 
@@ -39,7 +39,7 @@ impl StepTimings {
 }
 
 /// Runs the same steps twice, and takes the shorter time of each step. The reason is that a virtual machine adds its
-/// own pauses to a thread's processor time: up to a millisecond, at different steps in each run.
+/// own pauses to a thread's CPU time: up to a millisecond, at different steps in each run.
 ///
 /// The change list has 14,000 entries here. Removing repeated keys from a list of the maximum length, 32,768 entries,
 /// takes 1 to 3 ms.

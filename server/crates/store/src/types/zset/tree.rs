@@ -53,7 +53,7 @@ impl<F: Fn(u32) -> bool> OrderPosition for ScorePosition<F> {
     }
 
     /// Counts all lower scores instead of using a binary search. For the few dozen entries of a tree node, counting is
-    /// faster: the compiler generates branch-free vector code, and the processor waits for its cache misses in
+    /// faster: the compiler generates branch-free vector code, and the CPU waits for its cache misses in
     /// parallel.
     fn count_entries_before(&self, scores: &[f64], ids: &[u32]) -> usize {
         let lower: u64 = scores.iter().map(|&score| u64::from(score < self.score)).sum();
