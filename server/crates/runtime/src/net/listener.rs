@@ -76,7 +76,7 @@ enum Listener {
 
 impl Listener {
     fn new(socket: Socket) -> io::Result<Self> {
-        match socket.domain()? {
+        match socket.local_addr()?.domain() {
             Domain::UNIX => UnixListener::from_std(socket.into()).map(Self::Unix),
             _ => TcpListener::from_std(socket.into()).map(Self::Tcp),
         }
