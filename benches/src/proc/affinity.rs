@@ -1,18 +1,7 @@
 //! Which cores the processes run on. Child processes inherit the affinity of the thread that starts them, so no helper
-//! program is needed.
-
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+//! program is needed. Only Linux pins threads.
 
 use crate::error::{Context, Result};
-
-/// Cores that this process may use.
-///
-/// # Errors
-/// The system's error.
-pub fn allowed_cores() -> Result<Vec<usize>> {
-    let set = sched_getaffinity(None).map_err(Into::into).context(|| "reading the core affinity".into())?;
-    Ok((0..CpuSet::MAX_CPU).filter(|&core| set.is_set(core)).collect())
-}
 
 /// Pins the calling thread, and the processes that it starts, to `cores`. An empty list changes nothing.
 ///
@@ -22,11 +11,7 @@ pub fn pin_current_thread(cores: &[usize]) -> Result<()> {
     if cores.is_empty() {
         return Ok(());
     }
-    let mut set = CpuSet::new();
-    for &core in cores.iter().filter(|&&core| core < CpuSet::MAX_CPU) {
-        set.set(core);
-    }
-    sched_setaffinity(None, &set).map_err(Into::into).context(|| format!("pinning to cores {cores:?}"))
+    os::pin_current_thread(cores).context(|| format!("pinning to cores {cores:?}"))
 }
 
 /// Where servers and the generator run.
@@ -42,9 +27,9 @@ impl CorePlacement {
     /// The first allowed core for servers and the second for the generator; nothing is pinned on a single core.
     ///
     /// # Errors
-    /// As [`allowed_cores`].
+    /// The system's error.
     pub fn one_core_each() -> Result<Self> {
-        let cores = allowed_cores()?;
+        let cores = os::allowed_cores().context(|| "reading the core affinity".into())?;
         Ok(match cores[..] {
             [server, generator, ..] => Self { server: vec![server], generator: vec![generator] },
             _ => Self::unpinned(),
@@ -54,5 +39,38 @@ impl CorePlacement {
     /// No pinning.
     pub fn unpinned() -> Self {
         Self { server: Vec::new(), generator: Vec::new() }
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod os {
+    use std::io;
+
+    use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+
+    pub(super) fn allowed_cores() -> io::Result<Vec<usize>> {
+        let set = sched_getaffinity(None)?;
+        Ok((0..CpuSet::MAX_CPU).filter(|&core| set.is_set(core)).collect())
+    }
+
+    pub(super) fn pin_current_thread(cores: &[usize]) -> io::Result<()> {
+        let mut set = CpuSet::new();
+        for &core in cores.iter().filter(|&&core| core < CpuSet::MAX_CPU) {
+            set.set(core);
+        }
+        Ok(sched_setaffinity(None, &set)?)
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod os {
+    use std::io;
+
+    pub(super) fn allowed_cores() -> io::Result<Vec<usize>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub(super) fn pin_current_thread(_cores: &[usize]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
