@@ -23,4 +23,16 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
-      - run: cargo build --locked
+      - run: rustup default 1.95
+      - run: cargo build --release --locked
+      # The README's two commands.
+      - name: cargo run --release
+        timeout-minutes: 5
+        run: |
+          cargo run --release &
+          node=$!
+          curl --fail --silent --show-error --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:8379/readyz
+          target/release/rondache call PING
+          kill "$node"
+          wait "$node"
+      - run: cargo test --workspace --no-fail-fast
