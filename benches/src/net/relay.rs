@@ -189,10 +189,16 @@ impl Forwarder {
 mod tests {
     use std::io::Write;
 
+    use rondache_test_kit::programs;
+
     use super::*;
 
     #[test]
     fn bytes_and_the_end_of_a_stream_arrive_after_half_a_round_trip() {
+        if programs::skip_outside_linux("127.0.0.2") {
+            return;
+        }
+
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let relay = Relay::start(Duration::from_millis(20)).unwrap();
         let client = std::net::TcpStream::connect(relay.expose(server.local_addr().unwrap()).unwrap()).unwrap();

@@ -93,16 +93,21 @@ pub fn install_signal_handler() {
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+    use rustix::process::test_kill_process;
+
     use super::*;
 
     #[test]
     fn registered_child_is_killed_and_reaped() {
         let child = std::process::Command::new("sleep").arg("600").spawn().expect("sleep starts");
+        let process = Pid::from_child(&child);
         let pid = register(child);
         assert!(is_running(pid));
+
         kill(pid);
         assert!(!is_running(pid));
-        assert!(!std::path::Path::new(&format!("/proc/{pid}")).exists());
+        assert_eq!(test_kill_process(process), Err(Errno::SRCH));
     }
 
     #[test]

@@ -128,6 +128,8 @@ pub fn wait_until_idle(pid: u32, rounds_max: u32) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use rondache_test_kit::programs;
+
     use super::*;
 
     #[test]
@@ -144,6 +146,10 @@ mod tests {
 
     #[test]
     fn this_process_uses_cpu_and_memory() {
+        if programs::skip_outside_linux("/proc") {
+            return;
+        }
+
         let pid = std::process::id();
         let memory = memory(pid).expect("readable");
         assert!(memory.rss_bytes > 0 && memory.peak_rss_bytes >= memory.rss_bytes);

@@ -11,6 +11,7 @@ use authority::Authority;
 use rondache_client::{Bytes, Client, ClientBuilder, ClientError, ConfigError, LinkError, cache::Cache};
 use rondache_connections::mailbox::CloseReason;
 use rondache_server::{Node, RunningNode, Settings, TlsSettings};
+use rondache_test_kit::programs;
 use tempfile::TempDir;
 use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
 
@@ -161,6 +162,10 @@ async fn a_port_without_tls_is_never_spoken_to_in_the_clear() {
     /// The type of a TLS record that contains a handshake message (RFC 8446, section 5.1).
     const TLS_HANDSHAKE_RECORD: u8 = 22;
     const ADVERTISED_HOST: &str = "127.0.0.2";
+
+    if programs::skip_outside_linux(ADVERTISED_HOST) {
+        return;
+    }
 
     let secured = TlsNode::start_with(&[ADVERTISED_HOST], |settings| {
         settings.tls.listen = vec![format!("{ADVERTISED_HOST}:0").parse().expect("an address")];

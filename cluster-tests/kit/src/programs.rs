@@ -40,6 +40,15 @@ pub fn skip_for_missing(what: &str) -> Option<PathBuf> {
     None
 }
 
+/// Returns whether the test must be skipped, because only Linux has `what`. If so, prints that reason.
+pub fn skip_outside_linux(what: &str) -> bool {
+    let must_skip = cfg!(not(target_os = "linux"));
+    if must_skip {
+        print_skip_reason(format_args!("it needs Linux, for {what}"));
+    }
+    must_skip
+}
+
 /// Prints why the running test is skipped. It bypasses the test harness, which hides the output of tests that pass.
 pub fn print_skip_reason(reason: impl Display) {
     let test = std::thread::current();

@@ -13,6 +13,7 @@ use std::{
 
 use rondache_test_kit::{
     process::{NodeProcess, SETTLE_TIMEOUT},
+    programs,
     wire::Wire,
 };
 
@@ -76,6 +77,10 @@ fn address_in_use_is_reported() {
 
 #[test]
 fn full_disk_does_not_hide_the_exit_code() {
+    if programs::skip_outside_linux("/dev/full") {
+        return;
+    }
+
     let full = || File::options().write(true).open("/dev/full").unwrap();
     let code = |args: &[&str]| rondache_command(args).stdout(full()).stderr(full()).status().unwrap().code();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -8,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rondache_system::limits;
 use rondache_test_kit::{
     lines::{call, expect_error},
     process::NodeProcess,
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio_rustls::rustls::{
     CipherSuite, HandshakeKind,
     version::{TLS12, TLS13},
@@ -465,8 +465,7 @@ fn admin_port_can_be_https() {
 #[ignore = ".ci/ignored alone"]
 fn flood_of_handshakes_does_not_delay_connected_clients() {
     const FLOOD_CONNECTIONS: usize = 5000;
-    let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    limits::raise_open_files_limit();
 
     let secured = start_without_client_auth();
     let mut wire = secured.connect();

@@ -1,5 +1,8 @@
 //! The node that gets the bad input.
 
+use std::{fs, process::Command};
+
+use rondache_system::limits;
 use rondache_test_kit::{process::NodeProcess, wire::Wire};
 
 /// A node that must survive. When the value is dropped, the node must still reply, and its log must not contain a
@@ -17,6 +20,9 @@ impl NodeUnderTest {
 
     /// Starts a node with these arguments.
     pub(crate) fn start_with(args: &[&str]) -> Self {
+        // These tests open hundreds of connections, and a shell on macOS allows 256 open files.
+        limits::raise_open_files_limit();
+
         let node = NodeProcess::start_standalone(args);
         let password = args.iter().position(|&arg| arg == "--requirepass").map(|at| args[at + 1].to_owned());
         Self { node, password }
@@ -34,9 +40,19 @@ impl NodeUnderTest {
 
     /// The resident memory of the process, in bytes.
     pub(crate) fn rss_bytes(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.node.pid())).expect("the node runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the kernel tells VmRSS");
-        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number of kB") * 1024
+        let pid = self.node.pid().to_string();
+
+        // Some tests measure thousands of times, and /proc is much quicker than `ps`.
+        let kib = if cfg!(target_os = "linux") {
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs");
+            let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the kernel tells VmRSS");
+            line.trim_end_matches(" kB").to_owned()
+        } else {
+            let output = Command::new("ps").args(["-o", "rss=", "-p", &pid]).output().expect("ps starts");
+            String::from_utf8_lossy(&output.stdout).into_owned()
+        };
+
+        kib.trim().parse::<u64>().expect("a number of KiB") * 1024
     }
 
     /// Fails unless the node replies on a new connection.

@@ -122,6 +122,8 @@ fn current_value_as_toml(parameter: &Parameter, settings: &Settings) -> toml_edi
 
 #[cfg(test)]
 mod tests {
+    use rondache_test_kit::programs;
+
     use super::*;
 
     #[test]
@@ -200,6 +202,10 @@ mod tests {
 
     #[test]
     fn full_disk_leaves_the_file_unchanged() {
+        if programs::skip_outside_linux("/dev/full") {
+            return;
+        }
+
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.toml");
         std::fs::write(&path, "ttl-jitter = 5\n").unwrap();

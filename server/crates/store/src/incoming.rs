@@ -127,6 +127,10 @@ mod tests {
     #[test]
     fn string_is_received_separately_from_what_follows_it() {
         let (mut client, server) = UnixStream::pair().unwrap();
+        // One thread writes and reads, so each write must fit into the buffers. Those of macOS hold 8 KiB by default.
+        SockRef::from(&client).set_send_buffer_size(128 << 10).unwrap();
+        SockRef::from(&server).set_recv_buffer_size(128 << 10).unwrap();
+
         for len in [20_000, 100_000, 131_072, 131_075, 1_000_000, 1_048_576] {
             let bytes: Vec<u8> = (0..=250).cycle().take(len).collect();
             let mut incoming = IncomingString::new(len, &bytes[..777]);
