@@ -3,9 +3,17 @@ import html
 import math
 
 WIDTH = 860
-# Okabe and Ito's colours, which differ without colour vision, too. The first is Rondache's.
-COLOURS = ["#0072b2", "#d55e00", "#009e73", "#e69f00", "#56b4e9", "#cc79a7"]
-GREY = "#8c959f"
+# The fonts and colours are those of the console, so that charts match its screenshots. The first colour is Rondache's.
+COLOURS = ["#3b74d9", "#c47a0a", "#12917f", "#9db9ec", "#cf5590", "#1b2230"]
+GREY = "#8d96a5"
+PAGE = "#f4f5f8"
+BORDER = "#e3e6ec"
+INK = "#1b2230"
+MUTED = "#5f6a7d"
+FONT = "Inter, system-ui, sans-serif"
+MONOSPACE = "ui-monospace, 'DejaVu Sans Mono', monospace"
+MARGIN = 14
+LINE_STEP = 17
 BAR_STEP = 26
 
 
@@ -19,7 +27,12 @@ def line(points, colour, width):
 
 
 def heading(words):
-    return text(WIDTH / 2, 28, words, weight="bold")
+    return text(16, 28, words, "start", "bold")
+
+
+def subheading(words):
+    shape = text(16, 45, words, "start")
+    return f'<g font-size="12" fill="{MUTED}">{shape}</g>'
 
 
 def legend(labels, colours=COLOURS):
@@ -50,7 +63,7 @@ def curves(title, x_label, series, colours=COLOURS):
     shapes = [heading(title), text(WIDTH / 2, 322, x_label), *legend(series, colours)]
     shapes += [text(place(x, 0)[0], 300, x) for x in x_ticks]
     for y in y_ticks:
-        shapes += [line([place(0, y), place(x_ticks[-1], y)], "#ddd", 1), text(62, place(0, y)[1] + 5, f"{y:,}", "end")]
+        shapes += [line([place(0, y), place(x_ticks[-1], y)], BORDER, 1), text(62, place(0, y)[1] + 5, f"{y:,}", "end")]
 
     return shapes + [line([place(*point) for point in points], colour, 2) for points, colour in zip(series.values(), colours)]
 
@@ -66,6 +79,23 @@ def bars(x, y, width, figures, form, largest=None):
     return shapes
 
 
+def terminal(y, lines):
+    """The lines of a terminal session, downwards from `y`. Those that start with a prompt stand out."""
+    shapes = [f'<g font-family="{MONOSPACE}" font-size="13">']
+    for words in lines:
+        # SVG collapses ordinary spaces.
+        shape = text(16, y, words.replace(" ", "\N{NO-BREAK SPACE}"), "start")
+        shapes.append(f'<g fill="{COLOURS[0]}">{shape}</g>' if words.startswith("$ ") else shape)
+        y += LINE_STEP
+    return [*shapes, "</g>"]
+
+
 def save(path, shapes, height=380):
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="sans-serif" font-size="14" fill="#222">'
-    path.write_text("\n".join([head, f'<rect width="{WIDTH}" height="{height}" fill="#fff"/>', *shapes, "</svg>\n"]))
+    """Puts the shapes on a card like those of the console. It is opaque, so a dark page can show it, too."""
+    view = f"{-MARGIN} {-MARGIN} {WIDTH + 2 * MARGIN} {height + 2 * MARGIN}"
+    frame = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="{view}" font-family="{FONT}" font-size="14" fill="{INK}">',
+        f'<rect x="{-MARGIN}" y="{-MARGIN}" width="100%" height="100%" fill="{PAGE}"/>',
+        f'<rect width="{WIDTH}" height="{height}" rx="6" fill="#fff" stroke="{BORDER}"/>',
+    ]
+    path.write_text("\n".join([*frame, *shapes, "</svg>\n"]), encoding="utf-8")

@@ -3,7 +3,7 @@
 
 Everything shown is real: the commands run against nodes that this script starts on free ports of loopback.
 
-    cargo build --release && pip install rich && python3 benches/scripts/kill-a-node.py
+    cargo build --release && python3 benches/scripts/kill-a-node.py
 
 It needs redis-cli. RONDACHE names another binary than target/release/rondache.
 """
@@ -11,7 +11,6 @@ It needs redis-cli. RONDACHE names another binary than target/release/rondache.
 import json
 import os
 import pathlib
-import re
 import socket
 import subprocess
 import sys
@@ -19,12 +18,11 @@ import tempfile
 import threading
 import time
 
-from rich.console import Console
-from rich.text import Text
+sys.dont_write_bytecode = True
+import chart
 
 DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
 RONDACHE = os.environ.get("RONDACHE", DOCS.parent / "target/release/rondache")
-WIDTH = 126
 # One port decides about four more: 1000, 2000, 3000 and 10000 above.
 OFFSETS = (0, 1000, 2000, 3000, 10000)
 
@@ -88,14 +86,19 @@ class Client(threading.Thread):
             self.errors += not reply.startswith(b":")
 
 
+def draw(session, result):
+    bottom = 58 + chart.LINE_STEP * len(session)
+    shapes = [chart.heading("A node of three is killed"), *chart.terminal(58, session)]
+    chart.save(DOCS / "kill-a-node.svg", [*shapes, chart.text(16, bottom, result, "start", "bold")], height=bottom + 20)
+
+
 def main():
-    console = Console(record=True, width=WIDTH, force_terminal=True, highlight=False)
+    session = []
 
     def show(command, text=""):
-        console.print(Text("$ ", style="bold green") + Text(command, style="bold"))
+        session.append(f"$ {command}")
         if text:
-            console.print(Text(text))
-        console.print()
+            session.extend([*text.splitlines(), ""])
 
     with tempfile.TemporaryDirectory() as directory:
         ports, nodes = [], []
@@ -122,21 +125,13 @@ def main():
             client.is_over = True
             client.join()
             show(f"rondache status --node 127.0.0.1:{ports[0]}", output(*status))
-            console.print(
-                Text(
-                    f"The client: {client.replies:,} replies, {client.errors} errors, "
-                    f"slowest reply {client.slowest_s * 1000:.0f} ms.",
-                    style="bold",
-                )
-            )
         finally:
             for node in nodes:
                 node.kill()
                 node.wait()
-    drawing = console.export_svg(title="Rondache: kill a node, no client notices")
-    # The reader's own monospaced font will do: no picture should load anything from elsewhere.
-    drawing = re.sub(r"@font-face \{.*?\}\s*", "", drawing, flags=re.DOTALL)
-    (DOCS / "kill-a-node.svg").write_text(drawing)
+
+    slowest_ms = client.slowest_s * 1000
+    draw(session, f"The client: {client.replies:,} replies, {client.errors} errors, slowest reply {slowest_ms:.0f} ms.")
 
 
 if __name__ == "__main__":

@@ -32,8 +32,8 @@ DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
 KEYS = [b"page:%d" % number for number in range(100_000)]
 SLOTS = 16384
 TTL_S, WATCH_S, STEP_S = 300, 660, 5
-# For curves: grey without jitter, and the blues of Rondache with it.
-SHADES = [chart.GREY, COLOURS[0], COLOURS[4]]
+# For curves: grey without jitter, and colours with it.
+SHADES = [chart.GREY, COLOURS[0], COLOURS[1]]
 cleanup = contextlib.ExitStack()
 
 
@@ -178,8 +178,8 @@ def shield(scenario, *options):
     for point in points:
         series[point["server"]].append((point["second"], point["value"]))
 
-    shapes = chart.curves(f"{title}: {points[0]['figure']}", "seconds", series)
-    chart.save(DOCS / f"shield/{scenario}.svg", [*shapes, text(chart.WIDTH / 2, 48, long_title.removeprefix(f"{title}: "))])
+    shapes = chart.curves(f"{title}: {points[0]['figure']}", "seconds", series, [COLOURS[0], chart.GREY, *COLOURS[1:]])
+    chart.save(DOCS / f"shield/{scenario}.svg", [*shapes, chart.subheading(long_title.removeprefix(f"{title}: "))])
 
 
 if __name__ == "__main__":
