@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use rondache_client::{Bytes, Client, ClientError, Cmd, ConfigError, RequestError, Value, cmd};
+use rondache_client::{Bytes, ClientError, Cmd, ConfigError, RequestError, Value, cmd};
 use tokio::task::JoinSet;
 
-use crate::client::support::TestNode;
+use crate::{
+    client::support::{TestNode, patient_builder},
+    tables::wait_until,
+};
 
 #[tokio::test]
 async fn what_was_set_is_read() {
@@ -125,9 +128,9 @@ async fn a_pipeline_answers_in_order_and_each_command_for_itself() {
 async fn a_password_is_given_and_a_wrong_one_is_told() {
     let node = TestNode::start_with(|settings| settings.set_password("secret").expect("a short one"));
     let url = |password: &str| format!("redis://:{password}@{}", node.address());
-    let client = Client::builder().seed(url("secret")).build().await.expect("the right password");
+    let client = patient_builder().seed(url("secret")).build().await.expect("the right password");
     client.cmd(Cmd::new("PING")).await.expect("PING");
-    let error = Client::builder().seed(url("wrong")).build().await.expect_err("a wrong password");
+    let error = patient_builder().seed(url("wrong")).build().await.expect_err("a wrong password");
     assert!(error.to_string().contains("WRONGPASS"), "{error}");
     assert!(!error.is_retry_safe());
     let error = node.client_builder().build().await.expect_err("no password");
@@ -136,9 +139,9 @@ async fn a_password_is_given_and_a_wrong_one_is_told() {
 
 #[tokio::test]
 async fn bad_settings_are_told_before_anything_is_sent() {
-    let error = Client::builder().build().await.expect_err("no seed");
+    let error = patient_builder().build().await.expect_err("no seed");
     assert!(matches!(error, ClientError::Config(ConfigError::NoSeeds)), "{error}");
-    let error = Client::builder().seed("http://x").build().await.expect_err("a bad scheme");
+    let error = patient_builder().seed("http://x").build().await.expect_err("a bad scheme");
     assert!(matches!(error, ClientError::Config(ConfigError::Seed { .. })), "{error}");
 }
 
@@ -146,13 +149,13 @@ async fn bad_settings_are_told_before_anything_is_sent() {
 async fn one_reachable_seed_is_enough() {
     let node = TestNode::start();
     let seeds = ["127.0.0.1:1".to_owned(), node.address(), "127.0.0.1:2".to_owned()];
-    let client = Client::builder().seeds(seeds).build().await.expect("one seed answers");
+    let client = patient_builder().seeds(seeds).build().await.expect("one seed answers");
     client.cmd(Cmd::new("PING")).await.expect("PING");
 }
 
 #[tokio::test]
 async fn without_a_reachable_seed_the_error_names_one() {
-    let error = Client::builder().seed("127.0.0.1:1").build().await.expect_err("nobody listens");
+    let error = patient_builder().seed("127.0.0.1:1").build().await.expect_err("nobody listens");
     assert!(matches!(&error, ClientError::NotSent { node, .. } if &**node == "127.0.0.1:1"), "{error}");
 }
 
@@ -189,12 +192,14 @@ async fn a_blocking_command_holds_up_nobody_else() {
 async fn a_dropped_blocking_command_takes_nothing() {
     let node = TestNode::start();
     let client = node.client().await;
-    let blocking = client.cmd(Cmd::new("BLPOP").arg("list").arg(0));
-    let _ = tokio::time::timeout(Duration::from_millis(50), blocking).await;
-    let mut blocked = String::new();
-    while !blocked.contains("blocked_clients:0") {
-        blocked = client.query(Cmd::new("INFO").arg("clients")).await.expect("INFO");
+    let info = async || client.query::<String>(Cmd::new("INFO").arg("clients")).await.expect("INFO");
+
+    tokio::select! {
+        reply = client.cmd(Cmd::new("BLPOP").arg("list").arg(0)) => panic!("{reply:?}"),
+        () = wait_until("BLPOP blocks", async || info().await.contains("blocked_clients:1")) => {}
     }
+    wait_until("BLPOP has ended", async || info().await.contains("blocked_clients:0")).await;
+
     client.cmd(Cmd::new("RPUSH").arg("list").arg("x")).await.expect("RPUSH");
     assert_eq!(client.query::<i64>(Cmd::new("LLEN").arg("list")).await.expect("LLEN"), 1);
 }

@@ -45,8 +45,8 @@ async fn strings() {
     assert_eq!(client.lcs::<String>("{l}a", "{l}b").await.expect("LCS"), "mytext");
     assert_eq!(client.lcs_len("{l}a", "{l}b").await.expect("LCS"), 6);
 
-    assert!(client.set_nx("lock", "me", Duration::from_secs(9)).await.expect("SET NX PX"));
-    assert!(!client.set_nx("lock", "you", Duration::from_secs(9)).await.expect("SET NX PX"));
+    assert!(client.set_nx("lock", "me", Duration::from_secs(900)).await.expect("SET NX PX"));
+    assert!(!client.set_nx("lock", "you", Duration::from_secs(900)).await.expect("SET NX PX"));
 }
 
 #[tokio::test]
@@ -94,8 +94,8 @@ async fn streams() {
 #[tokio::test]
 async fn keys_and_their_time_to_live() {
     let (_node, client) = start_node_and_client().await;
-    client.set_for("k", "v", Duration::from_millis(5_500)).await.expect("SET PX");
-    assert!((1..=5_500).contains(&client.pttl("k").await.expect("PTTL")));
+    client.set_for("k", "v", Duration::from_millis(500_500)).await.expect("SET PX");
+    assert!((1..=500_500).contains(&client.pttl("k").await.expect("PTTL")));
     assert!(client.persist("k").await.expect("PERSIST"));
     assert_eq!(client.ttl("k").await.expect("TTL"), -1);
 

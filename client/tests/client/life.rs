@@ -1,45 +1,38 @@
 //! Tests of the client's life cycle: built before its nodes, used in several runtimes, and closed.
 
 use std::{
-    net::{SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use rondache_client::{Client, ClientError, cache::Cache, cache::Table, cmd};
+use rondache_client::{ClientError, cache::Cache, cache::Table, cmd};
 use tokio::{
     runtime::{Builder, Runtime},
     time::timeout,
 };
 use tokio_stream::StreamExt;
 
-use crate::client::support::TestNode;
+use crate::client::support::{NEVER, TEST_TIMEOUT, TestNode, patient_builder};
 
-/// A time limit that only a test that hangs exceeds.
-const TEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Returns addresses on which no node listens.
-fn free_addresses<const N: usize>() -> [SocketAddr; N] {
-    // All listeners stay open until all ports are chosen, so that the ports differ.
-    let listeners = std::array::from_fn::<_, N, _>(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    listeners.map(|listener| listener.local_addr().expect("it listens"))
-}
-
-fn lazy_client(addresses: &[SocketAddr]) -> Client {
-    let seeds = addresses.iter().map(ToString::to_string);
-    Client::builder().seeds(seeds).build_lazy().expect("good settings")
+/// Returns a free address. Its port is below the ephemeral ones, so the system gives it to no other test meanwhile.
+/// Each test has its own `first_port`.
+fn free_address(first_port: u16) -> SocketAddr {
+    let start = first_port + fastrand::u16(..400);
+    let listener = (start..start + 100).find_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
+    listener.expect("a free port").local_addr().expect("it listens")
 }
 
 #[tokio::test]
 async fn a_lazy_client_is_built_without_a_node_and_works_once_there_is_one() {
-    let [address] = free_addresses();
-    let client = lazy_client(&[address]);
+    let address = free_address(14_000);
+    let client = patient_builder().seed(address.to_string()).build_lazy().expect("good settings");
     let error = client.set("k", "v").await.expect_err("there is no node");
     assert!(matches!(error, ClientError::NotSent { .. }) && error.is_retry_safe(), "{error}");
-    let _node = TestNode::start_with(|settings| settings.listen = vec![address]);
+    let _node = TestNode::start_at(address);
     let found = async {
         while client.set("k", "v").await.is_err() {
             tokio::task::yield_now().await;
@@ -63,7 +56,8 @@ async fn a_lazy_clients_first_calls_wait_for_the_topology() {
 
 #[tokio::test]
 async fn nodes_that_all_refuse_cost_a_call_next_to_nothing() {
-    let client = lazy_client(&free_addresses::<3>());
+    let seeds = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
+    let client = patient_builder().seeds(seeds).build_lazy().expect("good settings");
     client.get::<Option<String>>("k").await.expect_err("there is no node");
     let numbers: Table<u32, u32> =
         Cache::new(client.clone()).table("number", TEST_TIMEOUT).loader(|number| async move { Ok(number) });
@@ -85,16 +79,17 @@ async fn nodes_that_all_refuse_cost_a_call_next_to_nothing() {
 
 #[tokio::test]
 async fn a_node_that_goes_away_and_comes_back_is_found_again() {
-    let node = TestNode::start();
-    let address: SocketAddr = node.address().parse().expect("an address");
+    let address = free_address(14_500);
+    let node = TestNode::start_at(address);
     let client = node.client().await;
     client.set("k", "v").await.expect("SET");
 
     node.stop();
+    let client = client.with_deadline(TEST_TIMEOUT / 10);
     let lost = async { while client.set("k", "v").await.is_ok() {} };
     timeout(TEST_TIMEOUT, lost).await.expect("the loss is noticed");
 
-    let _node = TestNode::start_with(|settings| settings.listen = vec![address]);
+    let _node = TestNode::start_at(address);
     let found = async {
         while client.set("k", "v").await.is_err() {
             tokio::task::yield_now().await;
@@ -132,7 +127,7 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
     let node = TestNode::start();
     let [first, second, _] = runtimes();
     let client = first.block_on(node.client());
-    let calling = client.clone();
+    let calling = client.with_deadline(TEST_TIMEOUT / 10);
     let other = client.clone();
 
     let has_ended = Arc::new(AtomicBool::new(false));
@@ -157,7 +152,7 @@ fn calls_in_other_runtimes_do_not_hang_when_the_one_with_the_connections_ends() 
 #[tokio::test]
 async fn closing_ends_subscriptions_and_blocking_calls_at_once() {
     let node = TestNode::start();
-    let client = node.client().await.with_deadline(6 * TEST_TIMEOUT);
+    let client = node.client().await.with_deadline(NEVER);
     let mut news = client.subscribe(["news"]).await.expect("SUBSCRIBE");
 
     let waiter = client.clone();
@@ -167,11 +162,12 @@ async fn closing_ends_subscriptions_and_blocking_calls_at_once() {
         blocked = client.info("clients").await.expect("INFO");
     }
 
-    let started = Instant::now();
-    client.close().await;
-    assert_eq!(news.next().await, None);
-    assert!(matches!(waiting.await.expect("a task"), Err(ClientError::MaybeExecuted { .. })));
-    assert!(started.elapsed() < TEST_TIMEOUT, "{:?}", started.elapsed());
+    let closing = async {
+        client.close().await;
+        assert_eq!(news.next().await, None);
+        assert!(matches!(waiting.await.expect("a task"), Err(ClientError::MaybeExecuted { .. })));
+    };
+    timeout(TEST_TIMEOUT, closing).await.expect("nothing waits for its deadline");
 }
 
 #[tokio::test]
@@ -189,7 +185,7 @@ async fn a_walk_ends_with_an_error_that_lasts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_huge_value_does_not_make_other_calls_fail() {
     let node = TestNode::start();
-    let client = node.client_builder().deadline(TEST_TIMEOUT).build().await.expect("a node");
+    let client = node.client().await;
     let huge = vec![b'x'; 100 << 20];
     let writer = client.clone();
     let other = client.clone();

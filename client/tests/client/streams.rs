@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rondache_client::{ClientError, Cmd, RequestError, SubscriptionEvent};
 use tokio_stream::StreamExt;
 
-use crate::client::support::TestNode;
+use crate::client::support::{TEST_TIMEOUT, TestNode};
 
 #[tokio::test]
 async fn a_walk_meets_every_key_and_member() {
@@ -97,5 +97,5 @@ async fn channel_that_is_refused_does_not_silence_the_others() {
     news.add("closed");
     news.add("open:2");
     let heard = async { while client.publish("open:2", "m").await.expect("PUBLISH") == 0 {} };
-    tokio::time::timeout(std::time::Duration::from_secs(20), heard).await.expect("the subscription goes on");
+    tokio::time::timeout(TEST_TIMEOUT, heard).await.expect("the subscription goes on");
 }

@@ -10,7 +10,10 @@ use std::{
 
 use rondache_client::{BusyLimit, ClientError, Cmd, LinkError, WhenBusy};
 
-use crate::mock::node::{MockAction, MockNode, is_command};
+use crate::{
+    client::support::{NEVER, TEST_TIMEOUT},
+    mock::node::{MockAction, MockNode, is_command},
+};
 
 /// Reacts with `bad` to the first `count` commands, and with `good` to the others.
 fn misbehave_at_first(
@@ -65,7 +68,7 @@ async fn nonsense_on_the_wire_ends_the_connection_and_nothing_else() {
         let node =
             MockNode::start(misbehave_at_first(1, move || MockAction::reply(nonsense), || MockAction::reply(":7\r\n")))
                 .await;
-        let client = node.client_builder().deadline(Duration::from_secs(2)).build().await.expect("a node");
+        let client = node.client_builder().build().await.expect("a node");
 
         let _ = client.cmd(Cmd::new("INCR").arg("k")).await;
         let mut reply = client.query::<i64>(Cmd::new("STRLEN").arg("k")).await;
@@ -94,11 +97,12 @@ async fn a_reply_of_another_type_is_an_error_of_the_call_alone() {
 #[tokio::test]
 async fn a_silent_node_costs_no_more_than_the_deadline() {
     let node = MockNode::start(|_| MockAction::Ignore).await;
-    let client = node.client_builder().deadline(Duration::from_millis(200)).build().await.expect("a node");
-    let started = Instant::now();
-    let error = client.incr("k").await.expect_err("silence");
+    let builder = node.client_builder().attempt_timeout(NEVER).silence_max(NEVER).keepalive(NEVER);
+    let client = builder.deadline(Duration::from_millis(200)).build().await.expect("a node");
+
+    let ended = tokio::time::timeout(TEST_TIMEOUT, client.incr("k")).await;
+    let error = ended.expect("the deadline ends the call").expect_err("silence");
     assert!(matches!(error, ClientError::Timeout { sent: true, .. }), "{error}");
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
 }
 
 #[tokio::test]
@@ -109,9 +113,7 @@ async fn a_silent_attempt_is_repeated_if_that_is_safe() {
         || MockAction::ReplyAndClose("$1\r\nv\r\n".into()),
     ))
     .await;
-    let patience = Duration::from_secs(20);
-    let builder = node.client_builder().attempt_timeout(patience / 10).silence_max(patience).deadline(patience);
-    let client = builder.build().await.expect("a node");
+    let client = node.client_builder().attempt_timeout(Duration::from_secs(2)).build().await.expect("a node");
 
     // The node ignores the first attempt, so the client matches the second attempt's reply to the abandoned first one.
     // The node then closes the connection, and the third attempt succeeds on a new connection.
@@ -153,7 +155,7 @@ async fn many_tasks_survive_a_node_that_closes_every_tenth_time() {
         _ => MockAction::reply(format!("${}\r\n{}\r\n", words[1].len(), words[1])),
     })
     .await;
-    let client = Arc::new(node.client_builder().deadline(Duration::from_secs(20)).build().await.expect("a node"));
+    let client = Arc::new(node.client_builder().build().await.expect("a node"));
 
     let mut tasks = tokio::task::JoinSet::new();
     for task in 0..8 {

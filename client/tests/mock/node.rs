@@ -9,12 +9,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rondache_client::{Client, ClientBuilder};
+use rondache_client::ClientBuilder;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     task::JoinHandle,
 };
+
+use crate::client::support::patient_builder;
 
 /// The reaction to a command.
 pub(crate) enum MockAction {
@@ -83,7 +85,7 @@ impl MockNode {
     }
 
     pub(crate) fn client_builder(&self) -> ClientBuilder {
-        Client::builder().seed(self.addr.to_string())
+        patient_builder().seed(self.addr.to_string())
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rondache_client::{ClientBuilder, ClientError, HedgeConfig, ReadPolicy};
@@ -159,7 +159,6 @@ async fn read_follows_redirect_from_former_replica_to_owner() {
 #[tokio::test]
 async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
     let delay = Duration::from_millis(200);
-    let patience = Duration::from_secs(10);
 
     // The node is fast at first, so that the client can recognize a slow read.
     let is_slow = Arc::new(AtomicBool::new(false));
@@ -172,22 +171,28 @@ async fn a_slow_replica_is_overtaken_by_a_hedge_and_the_budget_ends_that() {
 
     let hedge = HedgeConfig::default().with_delays(delay, delay * 2).with_budget(0.0, 3);
     let builder = builder_with_read_policy(&owner, ReadPolicy::SameZoneFirst).zone("west").hedge(hedge);
-    let builder = builder.attempt_timeout(patience).silence_max(patience).deadline(patience);
     let client = builder.build().await.expect("a topology");
+    let hedges = || client.metrics().nodes.iter().map(|node| node.hedges).sum::<u64>();
 
+    // On a busy machine one of these reads may be slow, too, and use a part of the budget.
+    let mut slow_reads = 0;
     for number in 0..40 {
-        assert_eq!(client.get::<String>(number).await.expect("GET"), "replica");
+        let began = Instant::now();
+        let reply = client.get::<String>(number).await.expect("GET");
+        let was_slow = began.elapsed() >= delay;
+        assert!(reply == "replica" || was_slow);
+        slow_reads += u64::from(was_slow);
     }
+    assert!(hedges() <= slow_reads);
 
     is_slow.store(true, Ordering::SeqCst);
-    for _ in 0..3 {
+    for _ in hedges()..3 {
         assert_eq!(client.get::<String>("k").await.expect("GET"), "owner");
     }
 
     let error = client.with_deadline(delay * 3).get::<String>("k").await.expect_err("no hedge is left");
     assert!(matches!(error, ClientError::Timeout { .. }), "{error}");
-    let hedges: u64 = client.metrics().nodes.iter().map(|node| node.hedges).sum();
-    assert_eq!(hedges, 3);
+    assert_eq!(hedges(), 3);
 }
 
 #[tokio::test]

@@ -1,10 +1,13 @@
 //! Tests of correct and incorrect redirections.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rondache_client::{ClientError, Cmd, RequestError, cmd};
 
-use crate::mock::node::{MockAction, MockNode, is_command, listen, single_owner_slots_reply};
+use crate::{
+    client::support::{NEVER, TEST_TIMEOUT},
+    mock::node::{MockAction, MockNode, is_command, listen, single_owner_slots_reply},
+};
 
 #[tokio::test]
 async fn a_redirection_is_followed_and_remembered() {
@@ -86,16 +89,20 @@ async fn a_storm_of_redirections_asks_for_the_topology_once_in_a_while() {
     });
     let _b = MockNode::serve(b, |_| MockAction::reply("$1\r\nv\r\n"));
 
+    let began = Instant::now();
     let client = a.client_builder().build().await.expect("a topology");
     for number in 0..500 {
         client.get::<String>(number).await.expect("GET");
     }
-    assert!(refreshes.load(Ordering::SeqCst) < 50, "{refreshes:?} refreshes");
+
+    // The client pauses for 100 ms after each refresh.
+    let refreshes_max = 10 + began.elapsed().as_millis() as usize / 100;
+    assert!(refreshes.load(Ordering::SeqCst) <= refreshes_max, "{refreshes:?} refreshes");
 }
 
 #[tokio::test]
 async fn a_topology_of_unreachable_nodes_is_survived_through_an_entry() {
-    let lie = listen().await.local_addr().expect("an address that nobody listens at soon");
+    let lie = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
     let node = MockNode::start(move |words| {
         if is_command(words, "CLUSTER") {
             MockAction::reply(single_owner_slots_reply(lie))
@@ -253,14 +260,14 @@ async fn a_pushed_change_of_the_topology_is_learnt_without_a_redirection() {
         () => MockAction::reply("$1\r\nb\r\n"),
     });
 
-    let client = a.client_builder().refresh_interval(Duration::from_secs(3600)).build().await.expect("a topology");
+    let client = a.client_builder().refresh_interval(NEVER).build().await.expect("a topology");
     client.set("k", "v").await.expect("SET");
     let learnt = async {
         while client.nodes() != [Arc::from(b_addr.to_string())] {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), learnt).await.expect("the new topology");
+    tokio::time::timeout(TEST_TIMEOUT, learnt).await.expect("the new topology");
 
     assert_eq!(client.get::<String>("k").await.expect("GET"), "b");
     assert_eq!((a.command_count(), b.command_count()), (1, 1));

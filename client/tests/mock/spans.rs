@@ -1,6 +1,11 @@
 //! Tests of the `tracing` spans.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use rondache_client::{
@@ -9,7 +14,7 @@ use rondache_client::{
     cmd,
 };
 use tracing::{
-    Level, Subscriber,
+    Dispatch, Level, Subscriber,
     field::{Field, Visit},
     span::{Attributes, Id, Record},
     subscriber::DefaultGuard,
@@ -78,6 +83,11 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanCollector {
 impl SpanCollector {
     /// Installs the collector as the `tracing` subscriber of this thread, in which the test's calls run.
     fn install(level: Level) -> (Self, DefaultGuard) {
+        // While there is only one subscriber, `tracing` lets the first thread that reaches a span decide for all
+        // threads whether it is enabled. That may be the thread of another test.
+        static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
+        SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(Registry::default().with(LevelFilter::OFF)));
+
         let spans = Self::default();
         let filtered = spans.clone().with_filter(LevelFilter::from_level(level));
         let guard = tracing::subscriber::set_default(Registry::default().with(filtered));

@@ -33,14 +33,16 @@ async fn write_that_may_still_arrive_is_not_reported_as_done() {
 #[tokio::test]
 async fn write_that_times_out_in_the_queue_may_have_executed() {
     let (_node, admin, proxy) = start_node_with_proxy().await;
-    let client = proxy.builder().connect_timeout(TEST_TIMEOUT).build().await.unwrap();
+    let client = proxy.builder().build().await.unwrap();
     proxy.set_traffic_rule(|bytes| match bytes {
         _ if bytes.contains("INCR") => ProxyAction::Cut,
-        _ if bytes.contains("AUTH") => ProxyAction::Delay(Duration::from_secs(1)),
+        _ if bytes.contains("AUTH") => ProxyAction::Hold,
         _ => ProxyAction::Pass,
     });
     client.incr("n").await.unwrap_err();
     let error = client.with_deadline(Duration::from_millis(20)).set("k", 1).await.unwrap_err();
+
+    proxy.set_traffic_rule(|_| ProxyAction::Pass);
     wait_until("the write arrives", async || admin.get::<Option<u32>>("k").await.unwrap().is_some()).await;
     assert!(error.may_have_executed(), "{error}");
 }
@@ -51,7 +53,7 @@ async fn client_stays_with_its_cluster_while_a_member_replies() {
     let (other, other_admin, _) = start_node_with_proxy().await;
     run_command(&own_admin, "SET cluster own").await;
     run_command(&other_admin, "SET cluster other").await;
-    let client = proxy.builder().seed(own.address()).build().await.unwrap();
+    let client = proxy.builder().seed(own.address()).deadline(TEST_TIMEOUT / 10).build().await.unwrap();
 
     *proxy.target.lock() = other.address();
     for _ in 0..20 {

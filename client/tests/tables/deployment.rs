@@ -24,7 +24,7 @@ async fn lease_ends_with_the_connection_of_its_holder() {
 #[tokio::test]
 async fn processes_do_not_fail_in_turn() {
     let node = TestNode::start();
-    let mut calls = JoinSet::new();
+    let mut calls = Vec::new();
     let origin = Arc::new((AtomicU64::new(0), Barrier::new(11)));
 
     for _ in 0..12 {
@@ -36,17 +36,18 @@ async fn processes_do_not_fail_in_turn() {
             }
             Err("the query fails".into())
         });
-        calls.spawn(async move { rows.get(&7).await });
+        calls.push(async move { rows.get(&7).await });
     }
 
-    assert!(calls.join_all().await.iter().all(|result| matches!(result, Err(TableError::Load(_)))));
+    let results = JoinSet::from_iter(calls).join_all().await;
+    assert!(results.iter().all(|result| matches!(result, Err(TableError::Load(_)))));
 }
 
 #[tokio::test]
 async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
     for changing in ["row:7", "tag:all"] {
         let node = TestNode::start();
-        let mut calls = JoinSet::new();
+        let mut calls = Vec::new();
         let origin = Arc::new((node.client().await, watch::Sender::new(0)));
 
         for _ in 0..12 {
@@ -63,10 +64,11 @@ async fn processes_do_not_load_in_turn_what_changes_during_each_load() {
                 running.send_modify(|count| *count -= 1);
                 Ok(is_one_of_three.into())
             });
-            calls.spawn(async move { rows.get(&7).await.unwrap() });
+            calls.push(async move { rows.get(&7).await.unwrap() });
         }
 
-        assert!(calls.join_all().await.contains(&1), "{changing}");
+        let results = JoinSet::from_iter(calls).join_all().await;
+        assert!(results.contains(&1), "{changing}");
     }
 }
 
@@ -84,10 +86,13 @@ async fn limit_on_loads_delays_stamps_but_loses_none() {
 async fn stall_of_the_service_causes_no_loads() {
     let node = TestNode::start();
     let keys = Vec::from_iter(0..200);
-    let cache =
-        Cache::builder().read_timeout(Duration::from_secs(2)).build(node.client().await.with_deadline(Duration::MAX));
-    let rows = with_counting_loader(cache.table("row", TTL));
-    let before = rows.get_many(&keys).await.unwrap();
+    let patient = with_counting_loader(cache_with_own_client(node.client_builder()).await.table("row", TTL));
+    let before = patient.get_many(&keys).await.unwrap();
+
+    let client = node.client_builder().attempt_timeout(Duration::from_secs(1)).build().await.unwrap();
+    let cache = Cache::builder().read_timeout(Duration::from_secs(2)).build(client.with_deadline(Duration::MAX));
+    let rows: Table<u64, u64> = cache.table("row", TTL).loader(|_| async { Ok(0) });
+
     // The fault under test: the only thread blocks while the reads are under way.
     let (after, ()) = tokio::join!(rows.get_many(&keys), async { std::thread::sleep(Duration::from_millis(2100)) });
     assert_eq!(after.unwrap(), before);

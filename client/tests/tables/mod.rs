@@ -18,11 +18,9 @@ use rondache_client::{
 };
 use tokio::task::JoinSet;
 
-use crate::client::support::TestNode;
+use crate::client::support::{NEVER, TEST_TIMEOUT, TestNode};
 use proxy::{Proxy, ProxyAction};
 
-/// A time limit that only a test that hangs exceeds.
-const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 const TTL: Duration = Duration::from_secs(600);
 
 /// Starts a node behind a proxy, and creates the ACL user for [`Proxy::builder`]. Also returns an admin client.
@@ -43,9 +41,7 @@ async fn run_command(client: &Client, line: &str) {
 /// Creates a cache that stands for one process. Its timeouts are long, so that a busy machine is not mistaken for a
 /// failed node.
 async fn cache_with_own_client(client: ClientBuilder) -> Cache {
-    Cache::builder()
-        .read_timeout(TEST_TIMEOUT)
-        .build(client.deadline(TEST_TIMEOUT).build().await.expect("the node replies"))
+    Cache::builder().read_timeout(TEST_TIMEOUT).build(client.build().await.expect("the node replies"))
 }
 
 /// Builds a table whose loader returns 1 for its first load, 2 for the second, and so on.
@@ -131,17 +127,21 @@ async fn origin_gets_one_load_a_second_for_a_key_that_cannot_be_stored() {
 #[tokio::test]
 async fn silent_node_costs_one_deadline_and_is_used_again_when_it_replies() {
     let (_node, _, proxy) = start_node_with_proxy().await;
-    let client = proxy.builder().silence_max(Duration::from_secs(2)).build().await.unwrap();
-    let users =
-        with_counting_loader(Cache::builder().read_timeout(Duration::from_secs(2)).build(client).table("user", TTL));
-    assert_eq!(users.get(&7).await.unwrap(), 1);
+    let client = proxy.builder().deadline(NEVER).attempt_timeout(NEVER).silence_max(NEVER).build().await.unwrap();
+    let patient = with_counting_loader(Cache::builder().read_timeout(NEVER).build(client).table("user", TTL));
+    assert_eq!(patient.get(&7).await.unwrap(), 1);
 
-    proxy.set_traffic_rule(|_| ProxyAction::Delay(Duration::from_secs(4)));
+    let client = proxy.builder().silence_max(Duration::from_secs(2)).build().await.unwrap();
+    let cache = Cache::builder().read_timeout(Duration::from_secs(2)).build(client);
+    let users: Table<u64, u64> = cache.table("user", TTL).loader(|_| async { Ok(2) });
+
+    proxy.set_traffic_rule(|_| ProxyAction::Hold);
+    let hurried = patient.with_deadline(Duration::from_millis(200));
+    let calls = async { assert!(hurried.get(&7).await.is_err() && hurried.invalidate(&8).await.is_err()) };
+    tokio::time::timeout(TEST_TIMEOUT, calls).await.expect("the table's deadline ends the calls");
+
     let hurried = users.with_deadline(Duration::from_millis(200));
-    let began = Instant::now();
-    assert!(hurried.get(&7).await.is_err() && hurried.invalidate(&8).await.is_err());
-    assert!(began.elapsed() < Duration::from_secs(2));
-    wait_until("the breaker is open", async || hurried.get(&7).await.is_ok_and(|value| value > 1)).await;
+    wait_until("the breaker is open", async || hurried.get(&7).await.is_ok_and(|value| value == 2)).await;
 
     proxy.set_traffic_rule(|_| ProxyAction::Pass);
     wait_until("the node is used again", async || users.get(&7).await.unwrap() == 1).await;

@@ -3,13 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use rondache_client::{Client, ClientBuilder};
+use rondache_client::ClientBuilder;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::sleep,
 };
+
+use crate::client::support::patient_builder;
 
 /// What the proxy does with the bytes of one read, in either direction.
 #[derive(Clone, Copy)]
@@ -58,7 +60,7 @@ impl Proxy {
 
     /// A client builder whose user may not read the slot table, so that the client cannot bypass the proxy.
     pub(super) fn builder(&self) -> ClientBuilder {
-        Client::builder().seed(&self.address).username("app").password("secret")
+        patient_builder().seed(&self.address).username("app").password("secret")
     }
 }
 

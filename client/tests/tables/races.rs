@@ -27,7 +27,7 @@ const DURATION: Duration = Duration::from_secs(4);
 const LOCAL_STALENESS_MAX: Duration = Duration::from_secs(1);
 
 /// How long a call may take. Leases last longer, so a call that waits for a lost one fails.
-const WAIT_MAX: Duration = Duration::from_secs(15);
+const WAIT_MAX: Duration = TEST_TIMEOUT;
 
 /// The number of the impatient process, and how long it waits for the node.
 const IMPATIENT: u16 = PROCESSES;
@@ -254,14 +254,12 @@ async fn no_call_after_an_invalidation_gets_the_older_value() {
         let mut processes = Vec::new();
         for number in 0..PROCESSES {
             // These processes sit out each pause, so they must never return a stale value.
-            let builder = proxy.builder().deadline(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT);
-            let client = builder.connect_timeout(TEST_TIMEOUT).build().await.unwrap();
+            let client = proxy.builder().build().await.unwrap();
             let cache = Cache::builder().read_timeout(TEST_TIMEOUT).loads_max(1 + world.random_below(4)).build(client);
             processes.push(Process::new(number, &cache, world.clone()));
         }
 
-        let builder = proxy.builder().deadline(TEST_TIMEOUT).attempt_timeout(2 * IMPATIENT_TIMEOUT);
-        let client = builder.connect_timeout(TEST_TIMEOUT).build().await.unwrap();
+        let client = proxy.builder().attempt_timeout(2 * IMPATIENT_TIMEOUT).build().await.unwrap();
         let impatient_cache = Cache::builder().read_timeout(IMPATIENT_TIMEOUT).build(client);
         let impatient = Process::new(IMPATIENT, &impatient_cache, world.clone());
 

@@ -2,11 +2,6 @@
 
 mod authority;
 
-use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    time::Duration,
-};
-
 use authority::Authority;
 use rondache_client::{Bytes, Client, ClientBuilder, ClientError, ConfigError, LinkError, cache::Cache};
 use rondache_connections::mailbox::CloseReason;
@@ -15,11 +10,7 @@ use rondache_test_kit::programs;
 use tempfile::TempDir;
 use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
 
-/// A time limit that only a test that hangs exceeds.
-const TEST_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Port 0 lets the operating system choose the node's ports.
-const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+use crate::client::support::{ANY_PORT, TEST_TIMEOUT, patient_builder};
 
 /// A node in this process with TLS, and the CA that has signed its certificate.
 struct TlsNode {
@@ -53,7 +44,7 @@ impl TlsNode {
     }
 
     fn builder(&self) -> ClientBuilder {
-        Client::builder().seed(self.seed_url()).tls_authorities(self.authority.pem())
+        patient_builder().seed(self.seed_url()).tls_authorities(self.authority.pem())
     }
 
     async fn client(&self) -> Client {
@@ -145,7 +136,7 @@ async fn a_connection_that_breaks_is_made_again_by_tls() {
 async fn a_certificate_of_an_unknown_authority_is_refused_by_name() {
     let secured = TlsNode::start();
     let stranger = Authority::new();
-    let reason = connect_error(Client::builder().seed(secured.seed_url()).tls_authorities(stranger.pem())).await;
+    let reason = connect_error(patient_builder().seed(secured.seed_url()).tls_authorities(stranger.pem())).await;
     assert!(matches!(reason, LinkError::Certificate(_)), "{reason:?}");
     assert!(!reason.may_pass() && reason.to_string().contains("CA certificates"), "{reason}");
 }
@@ -179,7 +170,7 @@ async fn a_port_without_tls_is_never_spoken_to_in_the_clear() {
 
     let client = secured.client().await;
     let setting = client.set("k", "v");
-    let hearing = async {
+    let hearing = async move {
         let (mut stream, _) = plain.accept().await.expect("the client comes");
         stream.read_u8().await.expect("the client speaks first")
     };
@@ -194,7 +185,7 @@ async fn a_port_without_tls_is_never_spoken_to_in_the_clear() {
 async fn a_port_without_tls_is_told_as_such() {
     let secured = TlsNode::start();
     let plain = format!("rediss://{}", secured.node.addr());
-    let reason = connect_error(Client::builder().seed(plain).tls_authorities(secured.authority.pem())).await;
+    let reason = connect_error(patient_builder().seed(plain).tls_authorities(secured.authority.pem())).await;
     assert!(matches!(reason, LinkError::Tls(_)), "{reason:?}");
 }
 
@@ -202,7 +193,7 @@ async fn a_port_without_tls_is_told_as_such() {
 async fn asking_for_tls_is_not_undone_by_the_form_of_a_seed() {
     let secured = TlsNode::start();
     for seed in [format!("redis://{}", secured.node.addr()), secured.node.addr().to_string()] {
-        let reason = connect_error(Client::builder().tls_authorities(secured.authority.pem()).seed(&seed)).await;
+        let reason = connect_error(patient_builder().tls_authorities(secured.authority.pem()).seed(&seed)).await;
         assert!(matches!(reason, LinkError::Tls(_)), "spoke without TLS to {seed}: {reason:?}");
     }
 }
@@ -214,9 +205,9 @@ async fn without_anybody_to_trust_no_client_is_built() {
         other => panic!("{other:?}"),
     };
     // The system's CA certificates are the default.
-    assert!(Client::builder().seed("rediss://127.0.0.1:1").build_lazy().is_ok());
+    assert!(patient_builder().seed("rediss://127.0.0.1:1").build_lazy().is_ok());
     for pem in ["", "no PEM", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"] {
-        let builder = Client::builder().seed("rediss://127.0.0.1:1").tls_authorities(pem);
+        let builder = patient_builder().seed("rediss://127.0.0.1:1").tls_authorities(pem);
         let error = config_error(builder.build().await);
         assert!(matches!(error, ConfigError::Tls(_)), "{pem:?}: {error}");
     }
