@@ -8,6 +8,7 @@ use std::{
 
 use redis::{Connection, Value};
 use rondache_test_kit::{
+    TEST_TIMEOUT,
     lines::{call, expect_error, receive, send_and_wait_until_blocked},
     process::NodeProcess,
     wire::Wire,
@@ -325,7 +326,7 @@ fn audit_log_lists_what_concerns_security() {
         "command flushdb",
     ];
 
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let text = loop {
         let text = fs::read_to_string(&path).unwrap_or_default();
         if text.lines().count() >= expected.len() {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use redis::{Connection, Value};
 use rondache_test_kit::{
+    TEST_TIMEOUT,
     lines::{call, expect_error},
     process::NodeProcess,
 };
@@ -269,7 +270,7 @@ fn expired_keys_and_fields_are_removed_without_an_access() {
     call::<()>(connection, "HPEXPIRE hash 1 FIELDS 2 a b");
     let started = std::time::Instant::now();
     while call_for_integer(connection, "DBSIZE") != 0 {
-        assert!(started.elapsed().as_secs() < 20, "expired keys stay");
+        assert!(started.elapsed() < TEST_TIMEOUT, "expired keys stay");
         std::thread::sleep(std::time::Duration::from_millis(1));
     }
 }

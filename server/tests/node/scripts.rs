@@ -7,7 +7,7 @@ use std::{
 };
 
 use redis::{Commands, ErrorKind, RedisResult, Script, ServerErrorKind, Value, cmd};
-use rondache_test_kit::process::NodeProcess;
+use rondache_test_kit::{TEST_TIMEOUT, process::NodeProcess};
 
 #[test]
 fn scripts_run_by_text_and_by_digest() {
@@ -49,7 +49,7 @@ fn a_script_is_one_step_for_other_clients() {
 
 /// Polls until `ask` returns a value.
 fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(found) = ask() {
             return found;

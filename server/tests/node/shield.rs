@@ -12,6 +12,7 @@ use std::{
 
 use redis::{Connection, Value};
 use rondache_test_kit::{
+    TEST_TIMEOUT,
     lines::{call, receive, receive_as, send, send_and_wait_until_blocked, wait_until_blocked},
     process::NodeProcess,
     wire::Wire,
@@ -54,16 +55,16 @@ fn count_loads_of_concurrent_gets(node: &NodeProcess, key: &str, value: &str) ->
 
 #[test]
 fn hot_key_near_its_end_is_loaded_once() {
-    let (node, mut client) = start_node_with_shield_rule("EARLY 10s");
+    let (node, mut client) = start_node_with_shield_rule("EARLY 100s LEASE 60s");
     call::<()>(&mut client, "SET page:1 new EX 1000");
     assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 0);
-    call::<i64>(&mut client, "EXPIRE page:1 9");
+    call::<i64>(&mut client, "EXPIRE page:1 90");
     assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 1);
 }
 
 #[test]
 fn deleted_hot_key_is_loaded_once() {
-    let (node, mut client) = start_node_with_shield_rule("");
+    let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
     call::<()>(&mut client, "SET page:1 old EX 1000");
     call::<i64>(&mut client, "DEL page:1");
     assert_eq!(count_loads_of_concurrent_gets(&node, "page:1", "new"), 1);
@@ -71,13 +72,13 @@ fn deleted_hot_key_is_loaded_once() {
     let none = [Value::BulkString(b"clients_waiting".to_vec()), Value::Int(0)];
     let began = Instant::now();
     while !call::<Vec<Value>>(&mut client, "SHIELD STATS page:").windows(2).any(|pair| pair == none) {
-        assert!(began.elapsed() < Duration::from_secs(10), "clients still count as waiting");
+        assert!(began.elapsed() < TEST_TIMEOUT, "clients still count as waiting");
     }
 }
 
 #[test]
 fn further_byte_ends_the_wait() {
-    let (node, mut client) = start_node_with_shield_rule("");
+    let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     let mut waiting = node.connect();
     send_and_wait_until_blocked(&node, &mut waiting, "GET page:1", 0);
@@ -124,7 +125,7 @@ fn sweep_removes_a_value_only_when_it_is_no_longer_stale() {
     call_pipelined(&mut client, &["SET page:1 old PX 1", "SET brief:1 old PX 1"]);
     let began = Instant::now();
     while call::<usize>(&mut client, "DBSIZE") > 1 {
-        assert!(began.elapsed() < Duration::from_secs(10), "the value stays");
+        assert!(began.elapsed() < TEST_TIMEOUT, "the value stays");
     }
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     assert_eq!(call::<String>(&mut node.connect(), "GET page:1"), "old");
@@ -142,7 +143,7 @@ fn client_that_caches_a_value_learns_when_it_becomes_stale() {
 
 #[test]
 fn disconnected_client_stops_waiting() {
-    let (node, mut client) = start_node_with_shield_rule("");
+    let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
     assert_eq!(call::<Value>(&mut client, "GET page:1"), Value::Nil);
     let mut waiting = node.connect();
     send_and_wait_until_blocked(&node, &mut waiting, "GET page:1", 0);
@@ -191,7 +192,7 @@ fn limit_on_loads_lets_keys_wait_for_their_turn() {
 
 #[test]
 fn client_with_tokens_waits_for_the_value_of_another() {
-    let (node, mut client) = start_node_with_shield_rule("");
+    let (node, mut client) = start_node_with_shield_rule("LEASE 60s");
     let (value, token, _): (Value, String, i64) = call(&mut client, "FETCH page:1");
     assert_eq!(value, Value::Nil);
     let mut waiting = node.connect();

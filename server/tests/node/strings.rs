@@ -81,9 +81,9 @@ fn a_deadline_that_has_passed_deletes_the_key() {
 fn getex_changes_the_ttl_only_on_request() {
     let node = NodeProcess::start_standalone(&[]);
     let connection = &mut node.connect();
-    call::<()>(connection, "SET k v EX 5");
+    call::<()>(connection, "SET k v EX 500");
     assert_eq!(call_for_text(connection, "GETEX k"), Some("v".into()));
-    assert!((1..=5).contains(&call_for_integer(connection, "TTL k")));
+    assert!((1..=500).contains(&call_for_integer(connection, "TTL k")));
     assert_eq!(call_for_text(connection, "GETEX k PERSIST"), Some("v".into()));
     assert_eq!(call_for_integer(connection, "TTL k"), -1);
     call::<()>(connection, "GETEX k PXAT 33177117420000");

@@ -10,6 +10,7 @@ use std::{
 
 use rondache_system::limits;
 use rondache_test_kit::{
+    TEST_TIMEOUT,
     lines::{call, expect_error},
     process::NodeProcess,
 };
@@ -62,7 +63,7 @@ impl TlsNode {
     }
 
     fn wait_for_log(&self, words: &str) {
-        let deadline = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while !self.node.log().contains(words) {
             assert!(Instant::now() < deadline, "the log does not say '{words}'\n{}", self.node.log());
             std::thread::sleep(Duration::from_millis(1));

@@ -163,9 +163,12 @@ fn status_fails_at_a_node_without_a_cluster() {
     let mut node = NodeProcess::start(&["--join", "127.0.0.1:1"].map(str::to_owned));
     node.wait_until("listens", |node| node.admin_get("/livez").is_ok());
     for flags in [&[][..], &["--json"], &["--wait", "--timeout", "1ms"]] {
-        let output = run_cli_tool(node.port(), "status", flags);
-        assert_eq!(output.status.code(), Some(1), "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("not in a cluster yet"), "{output:?}");
+        // With `--wait` the node has one second to reply, which a busy machine may exceed.
+        node.wait_until("is reported to be without a cluster", |node| {
+            let output = run_cli_tool(node.port(), "status", flags);
+            assert_eq!(output.status.code(), Some(1), "{output:?}");
+            String::from_utf8_lossy(&output.stderr).contains("not in a cluster yet")
+        });
     }
 }
 

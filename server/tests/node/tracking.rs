@@ -112,7 +112,8 @@ fn keys_beyond_the_limit_are_invalidated() {
 fn expiry_is_sent_even_to_the_client_that_caused_it() {
     let node = NodeProcess::start_standalone(&[]);
     let mut wire = connect_with_tracking(&node, "NOLOOP");
-    wire.assert_reply("SET k v PX 1|GET k", "+OK|$1|v|");
+    // No key expires during a transaction.
+    wire.assert_reply("MULTI|SET k v PX 1|GET k|EXEC", "+OK|+QUEUED|+QUEUED|*2|+OK|$1|v|");
     wire.expect(INVALIDATION_PUSH_FOR_K);
 }
 

@@ -1,10 +1,8 @@
 //! Sorted sets.
 
-use std::time::{Duration, Instant};
-
 use redis::{Connection, Value};
 use rondache_test_kit::{
-    lines::{call, expect_error},
+    lines::{call, expect_error, receive_as, send_and_wait_until_blocked},
     process::NodeProcess,
 };
 
@@ -141,14 +139,9 @@ fn pops_remove_from_the_right_end() {
 fn a_blocked_pop_gets_the_member_that_another_client_adds() {
     let node = NodeProcess::start_standalone(&[]);
     let mut waiting = node.connect();
-    let mut adding = node.connect();
-    let waiter = std::thread::spawn(move || call_for_strings(&mut waiting, "BZPOPMAX z 20"));
-    // Repeat ZADD until BZPOPMAX returns. If BZPOPMAX arrives after a ZADD, it pops the member without blocking.
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while !waiter.is_finished() && Instant::now() < deadline {
-        call::<i64>(&mut adding, "ZADD z 7 a");
-    }
-    assert_eq!(waiter.join().expect("the waiting client got a reply"), ["z", "a", "7"]);
+    send_and_wait_until_blocked(&node, &mut waiting, "BZPOPMAX z 0", 0);
+    call::<i64>(&mut node.connect(), "ZADD z 7 a");
+    assert_eq!(receive_as::<Vec<String>>(&mut waiting), ["z", "a", "7"]);
 }
 
 #[test]

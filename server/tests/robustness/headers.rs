@@ -1,6 +1,9 @@
 //! Headers that announce more data than arrives.
 
-use rondache_test_kit::wire::{encode_request, text_of};
+use rondache_test_kit::{
+    TEST_TIMEOUT,
+    wire::{encode_request, text_of},
+};
 
 use super::victim::NodeUnderTest;
 
@@ -70,6 +73,8 @@ fn slowly_sent_request_with_a_million_arguments_is_executed() {
         }
     }
 
+    // An unoptimised node needs seconds of CPU time for a million keys.
+    wire.transport().set_read_timeout(Some(10 * TEST_TIMEOUT)).expect("a socket option");
     assert_eq!(wire.reply().map(|reply| text_of(&reply)).as_deref(), Some("0"));
 }
 

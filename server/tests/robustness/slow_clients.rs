@@ -115,6 +115,7 @@ fn a_subscriber_that_never_reads_is_closed_at_its_limit() {
 }
 
 #[test]
+#[ignore = ".ci/ignored alone"]
 fn one_busy_worker_does_not_stop_new_connections() {
     let victim = NodeUnderTest::start_with(&["--threads", "2", "--enable-debug-command", "local"]);
     let mut busy = victim.connect();

@@ -19,7 +19,7 @@ use rondache_protocol::{
     },
     slot::WholeDatabases,
 };
-use rondache_system::log_limit::LogRateLimiter;
+use rondache_system::{limits, log_limit::LogRateLimiter};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -38,6 +38,9 @@ use super::{
     relay::{self, dial_member},
     stream::{BusStream, DetachedStream},
 };
+
+/// A time limit that only a test that hangs exceeds.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 const FACTS: ClusterFacts =
     ClusterFacts { id: ClusterId(7), hash_seed: 3, whole_databases: WholeDatabases::ALL_BUT_DB_0 };
@@ -72,7 +75,7 @@ struct ListeningNode {
 impl ListeningNode {
     /// The next connection that the node hands over.
     async fn take_stream(&self) -> (Peer, BusStream) {
-        let taken = timeout(Duration::from_secs(5), async {
+        let taken = timeout(TEST_TIMEOUT, async {
             loop {
                 if let Some(taken) = self.streams.lock().expect("no panic").pop() {
                     return taken;
@@ -117,6 +120,9 @@ async fn listen(
     streams: Arc<Mutex<Vec<(Peer, DetachedStream)>>>,
     on_stream: OnStream,
 ) -> ListeningNode {
+    // Some tests open hundreds of connections.
+    limits::raise_open_files_limit();
+
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
     let addr = listener.local_addr().expect("a bound socket");
     let (view_sender, view_receiver) = watch::channel(view(&[(info(2, 1), Health::Alive), (info(3, 1), Health::Dead)]));
@@ -151,7 +157,7 @@ async fn answer_to(target: &ListeningNode, bytes: &[u8]) -> Vec<u8> {
     stream.write_all(bytes).await.expect("it reads");
     let mut answer = Vec::new();
     // Ignore a read error: the node may close the connection with a TCP reset.
-    let _ = timeout(HANDSHAKE_TIMEOUT * 2, stream.read_to_end(&mut answer)).await.expect("it closes in time");
+    let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut answer)).await.expect("it closes in time");
     let (_, greeting_len) = frame::decode(&answer, HELLO_LEN_MAX).expect("undamaged").expect("a greeting");
     answer.split_off(greeting_len)
 }
@@ -237,7 +243,7 @@ async fn silent_connections_are_closed_and_delay_no_others() {
     let mut slow = silent.pop().expect("there are fifty");
     slow.write_all(&[1]).await.expect("it is still open");
     // Ignore a read error: a TCP reset also shows that the node has closed the connection.
-    let _ = timeout(HANDSHAKE_TIMEOUT * 2, slow.read_to_end(&mut Vec::new())).await.expect("it is cut off in time");
+    let _ = timeout(TEST_TIMEOUT, slow.read_to_end(&mut Vec::new())).await.expect("it is cut off in time");
 }
 
 #[tokio::test]
@@ -332,9 +338,7 @@ async fn only_a_refused_connection_or_another_node_proves_absence() {
     let other = dial(target.addr, &credentials(2, "s"), Purpose::Control, Some(node(9))).await;
     assert!(other.is_err_and(|error| error.proves_peer_is_gone()));
 
-    let closed = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
-    let addr = closed.local_addr().expect("a bound socket");
-    drop(closed);
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let refused = dial(addr, &credentials(2, "s"), Purpose::Control, None).await;
     assert!(refused.is_err_and(|error| error.proves_peer_is_gone()));
 

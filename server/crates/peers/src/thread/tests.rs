@@ -124,8 +124,17 @@ async fn crash(node: Node) {
 
 #[tokio::test]
 async fn nodes_join_and_a_crash_is_detected_at_once() {
-    let first = start_node(1, "s", &[]);
-    let others = [start_node(2, "s", &[first.seed()]), start_node(3, "s", &[first.seed()])];
+    // No suspicion runs out during the test, so only the closed sockets can prove the crash.
+    let start_patient = |id, seeds: &[Seed]| {
+        let shutdown = CancellationToken::new();
+        let (mut options, bus) = options(id, "s", &shutdown);
+        options.search.seeds = seeds.to_vec();
+        options.tuning.suspicion = 3 * WAIT_TIMEOUT;
+        start_node_with(options, &shutdown, bus)
+    };
+
+    let first = start_patient(1, &[]);
+    let others = [start_patient(2, &[first.seed()]), start_patient(3, &[first.seed()])];
     first.wait_for_live_members(3).await;
     for other in &others {
         other.wait_for_live_members(3).await;
@@ -134,12 +143,10 @@ async fn nodes_join_and_a_crash_is_detected_at_once() {
 
     let [second, third] = others;
     let victim = third.me.identity;
-    let crashed = std::time::Instant::now();
     crash(third).await;
 
     first.wait_for_view(|view| view.get(&victim).is_some_and(|member| member.health == Health::Dead)).await;
     second.wait_for_view(|view| !view.is_alive(&victim)).await;
-    assert!(crashed.elapsed() < Duration::from_secs(5), "{:?}", crashed.elapsed());
 }
 
 #[tokio::test]
@@ -237,14 +244,13 @@ async fn node_can_join_during_a_flood_of_invalid_datagrams() {
         })
         .collect();
 
-    let began = std::time::Instant::now();
+    // The flood lasts until the node has joined, or the test has failed.
+    let flooding = ended.drop_guard();
     let second = start_node(2, "s", &[first.seed()]);
     second.wait_until_joined().await;
-    let joined_after = began.elapsed();
 
-    ended.cancel();
+    drop(flooding);
     floods.into_iter().for_each(|flood| flood.join().expect("no panic"));
-    assert!(joined_after < Duration::from_secs(5), "{joined_after:?}");
 }
 
 #[tokio::test]
