@@ -11,15 +11,11 @@ import gzip
 import json
 import lzma
 import os
-import pathlib
 import random
 import struct
-import sys
 import time
 
-sys.dont_write_bytecode = True
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
-import nodes
+from pykit import Cluster
 
 MIB = 1 << 20
 # Name, nodes, maxmemory in MiB, and the cluster whose prediction it checks.
@@ -48,9 +44,13 @@ def sizes_of(keys, is_mixed):
 
 @contextlib.contextmanager
 def cluster(program, count, maxmemory_mib):
-    nodes.PROGRAM = program
-    with nodes.Cluster("--maxmemory", f"{maxmemory_mib}mb", "--threads", "1") as started:
-        yield nodes.StrictClient(started.add(count)[0].port)
+    with Cluster("--maxmemory", f"{maxmemory_mib}mb", "--threads", "1", binary=program) as started:
+        yield started.add(count)[0].client(strict=True)
+
+
+def value(key, size):
+    at = key * 7919 * 1009 % (len(NOISE) // 2)
+    return NOISE[at : at + size]
 
 
 def replay(program, keys, sizes, ttl_ms, keys_per_s):
@@ -65,8 +65,8 @@ def replay(program, keys, sizes, ttl_ms, keys_per_s):
                 replies = client.all([[b"GET", b"item:%d" % key] for key in batch])
                 hits[client] += len(batch) - replies.count(None)
                 missing = dict.fromkeys(key for key, reply in zip(batch, replies) if reply is None)
-                value = lambda key: NOISE[(at := key * 7919 * 1009 % (len(NOISE) // 2)) : at + sizes[key]]
-                client.all([[b"SET", b"item:%d" % key, value(key), *([b"PX", b"%d" % ttl_ms] if ttl_ms else [])] for key in missing])
+                ttl = ["PX", ttl_ms] if ttl_ms else []
+                client.all([b"SET", b"item:%d" % key, value(key, sizes[key]), *ttl] for key in missing)
         advice = [json.loads(client.all([[b"RONDACHE", b"ADVISE"]])[0]) for client in clients]
         predicted = lambda name, at: next(it["hit_ratio"] for it in advice[at]["scenarios"] if it["name"] == name)
         return [(hits[client] / len(keys), None if it[3] is None else predicted(it[0], it[3])) for client, it in zip(clients, CLUSTERS)]

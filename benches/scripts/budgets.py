@@ -8,21 +8,18 @@ import argparse
 import contextlib
 import os
 import platform
-import random
 import re
-import signal
-import socket
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
 import tomllib
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from pykit import ROOT, TARGET, Client, Refusal, Server, run, status_field, threads_of, wait_for
+
 TABLE = ROOT / "benches/budgets.toml"
 TIMEOUT_S = 120
+PAUSE_S = 0.05
 DEPTH = 16
 # Enough that the share of sampled keys hardly depends on the node's seed.
 KEYS = 2048
@@ -56,80 +53,40 @@ TYPES = {
 }
 
 
-def wait_for(what, attempt):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not (result := attempt()):
-        if time.monotonic() > deadline:
-            sys.exit(f"waited in vain for {what}")
-        time.sleep(0.05)
-    return result
-
-
-def free_port():
-    """A port for clients, at whose fixed distances a node finds its other ports free."""
-    for port in random.sample(range(19101, 19400), 100):
-        with contextlib.suppress(OSError):
-            for offset in (0, 1000, 2000, 3000, 10_000):
-                socket.create_server(("127.0.0.1", port + offset)).close()
-            return port
-    sys.exit("no port is free")
-
-
-class Node(contextlib.ExitStack):
+class Node(Server):
     """A node with one worker, and a connection to it."""
 
     tool, profile = [], None
 
-    def __init__(self, *options):
-        super().__init__()
-        self.options, self.port = options, free_port()
+    def __init__(self, *flags):
+        # Under strace the node is a child of the process, so the whole group must be killed.
+        super().__init__("--threads", "1", *flags, binary=ARGS.binary, launcher=self.tool, process_group=0)
 
-    def __enter__(self):
-        with contextlib.ExitStack() as stack:
-            self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            log = self.folder / "log"
-            command = [*self.tool, ARGS.binary, "--port", str(self.port), "--threads", "1", *self.options]
-            output = stack.enter_context(log.open("w"))
-            process = stack.enter_context(subprocess.Popen(command, cwd=self.folder, stderr=output, process_group=0))
-            stack.callback(lambda: process.poll() is None and os.killpg(process.pid, signal.SIGKILL) or False)
-            wait_for("a node", lambda: process.poll() is not None or "accept connections" in log.read_text())
-            if process.poll() is not None:
-                sys.exit(log.read_text())
-            self.socket = stack.enter_context(socket.create_connection(("127.0.0.1", self.port), TIMEOUT_S))
-            self.reader = stack.enter_context(self.socket.makefile("rb"))
-            self.pid = self.info("server", "process_id")
-            self.push(stack.pop_all())
-        return self
+        try:
+            self.connection = self.enter_context(self.wait_until_ready().client(decode=True))
+            self.pid = self.connection.info("process_id", "server")
+        except BaseException:
+            self.close()
+            raise
 
     def call(self, *lines):
         """Sends commands in one write, and returns the last reply. An error or a miss would spoil the counts."""
-        return wait_for("a node that is not paused", lambda: self.attempt(lines))
+        return wait_for("the node is not paused", lambda: self.attempt(lines), TIMEOUT_S, PAUSE_S)[-1]
 
     def attempt(self, lines):
         """Returns None if a write was late. valgrind pauses a node for seconds when it begins to count."""
-        encode = lambda words: f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-        self.socket.sendall("".join(encode(line.split()) for line in lines).encode())
+        replies = self.connection.all(line.split() for line in lines)
 
-        was_paused = False
-        for line in lines:
-            reply = self.reader.readline()
-            if reply.startswith(b"-TRYAGAIN This node was paused"):
-                was_paused = True
-                continue
-            assert reply[:1] in (b"+", b":", b"$") and reply != b"$-1\r\n", (line, reply)
-            if reply.startswith(b"$"):
-                reply = self.reader.read(int(reply[1:]) + 2)
-        return None if was_paused else reply.decode()
+        failures = [(line, reply) for line, reply in zip(lines, replies) if reply is None or isinstance(reply, Refusal)]
+        for line, reply in failures:
+            assert reply and reply.startswith("TRYAGAIN This node was paused"), (line, reply)
+        return None if failures else replies
 
-    def info(self, section, field):
-        return int(re.search(rf"\b{field}:(\d+)", self.call(f"INFO {section}"))[1])
-
-    def threads(self):
-        """Their folders in /proc, in the order of their start."""
-        return list(Path(f"/proc/{self.pid}/task").iterdir())
+    def used_memory(self):
+        return self.connection.info("used_memory", "memory")
 
     def worker(self):
-        return next(thread for thread in self.threads() if (thread / "comm").read_text() == "worker-0\n")
+        return next(thread for thread in threads_of(self.pid) if (thread / "comm").read_text() == "worker-0\n")
 
 
 class Instructions(Node):
@@ -138,7 +95,7 @@ class Instructions(Node):
     tool += ["--toggle-collect=tcache_gc_event", "--collect-atstart=yes"]
 
     def control(self, *words):
-        subprocess.run(["vgdb", f"--pid={self.pid}", *words], capture_output=True, check=True, timeout=TIMEOUT_S)
+        run("vgdb", f"--pid={self.pid}", *words, timeout=TIMEOUT_S)
 
     def begin(self):
         self.control("instrumentation", "on")
@@ -146,7 +103,7 @@ class Instructions(Node):
     def take(self):
         """The worker's instructions since the last call."""
         self.control("dump")
-        (dump,) = self.folder.glob(f"callgrind.out.*.*-{self.threads().index(self.worker()) + 1:02}")
+        (dump,) = self.folder.glob(f"callgrind.out.*.*-{threads_of(self.pid).index(self.worker()) + 1:02}")
         text = dump.read_text()
         dump.unlink()
         self.profile = text
@@ -169,12 +126,16 @@ class SystemCalls(Node):
 @contextlib.contextmanager
 def pair(kind, *options):
     """A cluster of two nodes: the owner of the keys of GET and SET, and the other one."""
-    with kind(*options) as first, kind(*options, "--join", f"127.0.0.1:{first.port}") as second:
-        is_settled = lambda status: '"settled":true' in status and '"live_members":2' in status
-        wait_for("a cluster", lambda: all(is_settled(node.call("RONDACHE STATUS")) for node in (first, second)))
-        with socket.create_connection(("127.0.0.1", first.port + 1000), TIMEOUT_S) as redirecting:
-            redirecting.sendall(f"{GET.format(0)}\r\n".encode())
-            is_moved = redirecting.recv(100).startswith(b"-MOVED")
+    with kind(*options) as first, kind(*options, "--join", first.address) as second:
+        def is_settled(node):
+            status = node.call("RONDACHE STATUS")
+            return '"settled":true' in status and '"live_members":2' in status
+
+        wait_for("the cluster has settled", lambda: is_settled(first) and is_settled(second), TIMEOUT_S, PAUSE_S)
+
+        with Client(first.redirect_port) as redirecting:
+            redirecting.socket.sendall(f"{GET.format(0)}\r\n".encode())
+            is_moved = str(redirecting.reply()).startswith("MOVED")
         yield (second, first) if is_moved else (first, second)
 
 
@@ -236,18 +197,14 @@ def of_keys():
         with Node() as node:
             # Some threads allocate for their start after the node is ready, and nothing shows when they are done.
             time.sleep(0.5)
-            before = node.info("memory", "used_memory")
+            before = node.used_memory()
             for first in range(0, STORED_KEYS, 100):
                 node.call(*(request.format(number) for number in range(first, first + 100)))
-            yield name, (node.info("memory", "used_memory") - before) / STORED_KEYS
-
-
-def status_field(folder, name):
-    return int(re.search(rf"(?m)^{name}:\s*(\d+)", (folder / "status").read_text())[1])
+            yield name, (node.used_memory() - before) / STORED_KEYS
 
 
 def wake_ups(node):
-    total = lambda: sum(status_field(thread, "voluntary_ctxt_switches") for thread in node.threads())
+    total = lambda: sum(status_field(thread.name, "voluntary_ctxt_switches") for thread in threads_of(node.pid))
     ticks = lambda: sum(map(int, Path(f"/proc/{node.pid}/stat").read_text().rsplit(")")[-1].split()[11:13]))
     before, ticks_before, began = total(), ticks(), time.monotonic()
     time.sleep(IDLE_S)
@@ -271,8 +228,8 @@ def of_idle_memory():
     with contextlib.ExitStack() as stack:
         nodes = [stack.enter_context(Node()) for _ in range(9)]
         time.sleep(IDLE_S)
-        yield "used_memory", statistics.median(node.info("memory", "used_memory") for node in nodes) / 1024
-        yield "resident, without the binary", statistics.median(status_field(node.worker(), "RssAnon") for node in nodes)
+        yield "used_memory", statistics.median(node.used_memory() for node in nodes) / 1024
+        yield "resident, without the binary", statistics.median(status_field(node.pid, "RssAnon") for node in nodes)
 
 
 SECTIONS = {
@@ -306,7 +263,7 @@ def check(section):
 
 
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("binary", nargs="?", default=ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release/rondache", type=os.path.abspath)
+parser.add_argument("binary", nargs="?", default=TARGET / "release/rondache", type=os.path.abspath)
 parser.add_argument("--only", choices=SECTIONS, help="only this section of the table")
 parser.add_argument("--update", action="store_true", help="write the counts into the table")
 parser.add_argument("--profiles", type=Path, metavar="FOLDER", help="keep the profiles there, for callgrind_annotate")

@@ -7,7 +7,6 @@ on. With --quick or --only, the page and the chart go to target/figures instead 
 """
 import argparse
 import collections
-import contextlib
 import functools
 import json
 import os
@@ -21,11 +20,10 @@ import sys
 import tempfile
 import time
 
-sys.dont_write_bytecode = True
 import chart
 import values
+from pykit import ROOT, Process
 
-ROOT = pathlib.Path(__file__).resolve().parents[2]
 SCRATCH = ROOT / "target/figures"
 REDIS_LIKE = ["Rondache", "Valkey", "Redis"]
 CONNECTIONS = 50
@@ -87,22 +85,13 @@ def arguments():
     return args
 
 
-@contextlib.contextmanager
-def started(command, **options):
-    """Runs a command in a group and a folder of its own, so that it leaves neither servers nor files behind."""
-    with tempfile.TemporaryDirectory() as folder, subprocess.Popen(map(str, command), cwd=folder, start_new_session=True, **options) as process:
-        try:
-            yield process
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-
-
 def output(*command):
-    # The servers run in the temporary folder, and would load a dump.rdb that another program has left there.
+    """Runs a command in a group and a folder of its own, so that it leaves neither servers nor files behind."""
     with tempfile.TemporaryDirectory() as folder:
+        # The servers run in TMPDIR, and would load a dump.rdb that another program has left there.
         environment = {**os.environ, "TEST_NODE_BINARY": ARGS.rondache, "TMPDIR": folder}
-        with started(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment) as process:
+        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+        with Process(*command, cwd=folder, env=environment, start_new_session=True, **pipes) as process:
             text, errors = process.communicate(timeout=TOOL_TIMEOUT_S)
     if process.returncode:
         raise RuntimeError(f"{' '.join(map(str, command))} ended with {process.returncode}:\n{text}{errors}")
@@ -285,11 +274,19 @@ def describe_run(part):
     machine = f"{len(os.sched_getaffinity(0))} cores of {processor[1] if processor else platform.machine()}"
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     kernel = re.match(r"\d+\.\d+", platform.release())[0]
-    return f"- Servers: {', '.join(versions)}.\n- Machine: {machine}, {memory_gib:.0f} GiB, Linux {kernel}.\n- Date: {time.strftime('%Y-%m-%d')}."
+    return (
+        f"- Servers: {', '.join(versions)}.\n"
+        f"- Machine: {machine}, {memory_gib:.0f} GiB, Linux {kernel}.\n"
+        f"- Date: {time.strftime('%Y-%m-%d')}."
+    )
 
 
 def shown(cell):
-    return cell if isinstance(cell, str) else f"{cell:,.0f}" if isinstance(cell, int) or cell >= 100 else f"{cell:.1f}" if cell >= 10 else f"{cell:.2f}"
+    if isinstance(cell, str):
+        return cell
+    if isinstance(cell, int) or cell >= 100:
+        return f"{cell:,.0f}"
+    return f"{cell:.1f}" if cell >= 10 else f"{cell:.2f}"
 
 
 def markdown(head, rows):

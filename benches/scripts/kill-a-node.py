@@ -5,56 +5,24 @@ Everything shown is real: the commands run against nodes that this script starts
 
     cargo build --release && python3 benches/scripts/kill-a-node.py
 
-It needs redis-cli. RONDACHE names another binary than target/release/rondache.
+TEST_NODE_BINARY names another binary than target/release/rondache.
 """
 
+import contextlib
 import json
-import os
-import pathlib
-import socket
-import subprocess
-import sys
-import tempfile
 import threading
 import time
 
-sys.dont_write_bytecode = True
 import chart
+from pykit import ROOT, Node, Refusal, attempt, wait_for
 
-DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
-RONDACHE = os.environ.get("RONDACHE", DOCS.parent / "target/release/rondache")
-# One port decides about four more: 1000, 2000, 3000 and 10000 above.
-OFFSETS = (0, 1000, 2000, 3000, 10000)
-
-
-def free_port(above):
-    """The first port above `above` that is free together with those that a node opens beside it."""
-    for port in range(above + 1, 50000):
-        sockets = []
-        try:
-            for offset in OFFSETS:
-                sockets.append(socket.socket())
-                sockets[-1].bind(("127.0.0.1", port + offset))
-            return port
-        except OSError:
-            continue
-        finally:
-            for held in sockets:
-                held.close()
-    sys.exit("no free ports")
+DOCS = ROOT / "docs"
+PAUSE_S = 0.1
 
 
-def output(*command):
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=30)
-    return (done.stdout + done.stderr).rstrip()
-
-
-def wait_until(what, condition, patience_s=60):
-    deadline = time.monotonic() + patience_s
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out: {what}")
-        time.sleep(0.1)
+def status_of(node, *flags):
+    ended = attempt(node.binary, "status", "--node", node.address, *flags, timeout=30)
+    return (ended.stdout + ended.stderr).rstrip()
 
 
 def is_settled(status):
@@ -66,12 +34,12 @@ def key_count(status):
     return sum(member["keys"] or 0 for member in json.loads(status)["members"])
 
 
-class Client(threading.Thread):
+class Visitor(threading.Thread):
     """Counts visits through one node, one command after the other, and remembers the slowest reply."""
 
-    def __init__(self, port):
+    def __init__(self, node):
         super().__init__(daemon=True)
-        self.socket = socket.create_connection(("127.0.0.1", port))
+        self.client = node.client()
         self.replies, self.errors, self.slowest_s, self.is_over = 0, 0, 0.0, False
 
     def run(self):
@@ -79,11 +47,11 @@ class Client(threading.Thread):
         while not self.is_over:
             number += 1
             began = time.monotonic()
-            self.socket.sendall(b"INCR visits:%d\r\n" % (number % 1000))
-            reply = self.socket.recv(4096)
+            reply = self.client("INCR", f"visits:{number % 1000}")
+
             self.slowest_s = max(self.slowest_s, time.monotonic() - began)
             self.replies += 1
-            self.errors += not reply.startswith(b":")
+            self.errors += isinstance(reply, Refusal)
 
 
 def draw(session, result):
@@ -100,35 +68,29 @@ def main():
         if text:
             session.extend([*text.splitlines(), ""])
 
-    with tempfile.TemporaryDirectory() as directory:
-        ports, nodes = [], []
-        for number in range(3):
-            ports.append(free_port(ports[-1] if ports else 7000))
-            join = ["--join", f"127.0.0.1:{ports[0]}"] if number else []
-            listen = ["--listen", f"127.0.0.1:{ports[-1]}", "--dir", directory, "--node-name", f"node-{number + 1}"]
-            log = open(pathlib.Path(directory) / f"{number}.log", "w")
-            nodes.append(subprocess.Popen([str(RONDACHE), *listen, *join], stdout=log, stderr=log))
-            show(" ".join(["rondache", *listen[:2], *join]) + " &")
-        try:
-            status = [RONDACHE, "status", "--node", f"127.0.0.1:{ports[0]}"]
-            wait_until("three nodes share the keys", lambda: output(*status).count(" 33.3 %") == 3)
-            client = Client(ports[0])
-            client.start()
-            wait_until("all members have reported their keys", lambda: key_count(output(*status, "--json")) == 1000)
-            show(f"rondache status --node 127.0.0.1:{ports[0]}", output(*status))
+    with contextlib.ExitStack() as stack:
+        nodes = []
+        for number in 1, 2, 3:
+            join = ["--join", nodes[0].address] if nodes else []
+            nodes.append(stack.enter_context(Node("--node-name", f"node-{number}", *join)))
+            show(" ".join(["rondache", "--port", str(nodes[-1].port), *join, "&"]))
+        first, _, victim = nodes
+        wait_for("three nodes share the keys", lambda: status_of(first).count(" 33.3 %") == 3, pause=PAUSE_S)
 
-            show(f"kill -9 {nodes[2].pid}   # node-3, while a client counts visits through node-1")
-            nodes[2].kill()
-            replies = client.replies
-            wait_until("the client goes on", lambda: client.replies > replies + 5000)
-            wait_until("replicas are made again", lambda: is_settled(output(*status)))
-            client.is_over = True
-            client.join()
-            show(f"rondache status --node 127.0.0.1:{ports[0]}", output(*status))
-        finally:
-            for node in nodes:
-                node.kill()
-                node.wait()
+        client = Visitor(first)
+        client.start()
+        wait_for("all keys are reported", lambda: key_count(status_of(first, "--json")) == 1000, pause=PAUSE_S)
+        show(f"rondache status --node {first.address}", status_of(first))
+
+        show(f"kill -9 {victim.process.pid}   # node-3, while a client counts visits through node-1")
+        victim.kill()
+        replies = client.replies
+        wait_for("the client goes on", lambda: client.replies > replies + 5000, pause=PAUSE_S)
+        wait_for("replicas are made again", lambda: is_settled(status_of(first)), pause=PAUSE_S)
+
+        client.is_over = True
+        client.join()
+        show(f"rondache status --node {first.address}", status_of(first))
 
     slowest_ms = client.slowest_s * 1000
     draw(session, f"The client: {client.replies:,} replies, {client.errors} errors, slowest reply {slowest_ms:.0f} ms.")

@@ -9,19 +9,14 @@ import itertools
 import json
 import multiprocessing
 import os
-import pathlib
 import random
 import statistics
 import sys
-import tempfile
 import time
 
-sys.dont_write_bytecode = True
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
 import chart
-import nodes
 import values
-from nodes import StrictClient, request
+from pykit import ROOT, Client, Cluster, Node, Valkey, cpu_seconds, request, status_field
 
 MIB = 1 << 20
 ROUNDS = 3
@@ -32,10 +27,10 @@ def name(number, prefix=b"item"):
     return b"%b:%010d" % (prefix, number)
 
 
-class Server(StrictClient):
-    def __init__(self, process, port):
-        super().__init__(port)
-        self.process, self.port = process, port
+class Connection(Client):
+    def __init__(self, node):
+        super().__init__(node.port, strict=True)
+        self.node = node
 
     def pipe(self, requests, depth=50):
         replies, requests = [], iter(requests)
@@ -44,17 +39,11 @@ class Server(StrictClient):
             replies += [self.reply() for _ in batch]
         return replies
 
-    def info(self, field):
-        return dict(line.split(":", 1) for line in self("INFO").decode().splitlines() if ":" in line)[field]
-
     def status_mib(self, field):
-        lines = pathlib.Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
-        return next(int(line.split()[1]) for line in lines if line.startswith(field)) / 1024
+        return status_field(self.node.process.pid, field) / 1024
 
     def seconds(self):
-        """The CPU time of all threads."""
-        tasks = pathlib.Path(f"/proc/{self.process.pid}/task").glob("*/schedstat")
-        return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
+        return cpu_seconds(self.node.process.pid)
 
     def fill(self, sample, total_bytes, bytes_per_s=None):
         """Writes new keys. Returns their number."""
@@ -63,7 +52,8 @@ class Server(StrictClient):
         while written < total_bytes:
             batch = [request(b"SET", name(key), sample[key % len(sample)]) for key in range(count, count + depth)]
             self.pipe(batch, depth)
-            written, count = written + sum(map(len, batch)), count + depth
+            written += sum(map(len, batch))
+            count += depth
             if bytes_per_s:
                 time.sleep(max(0, began + written / bytes_per_s - time.monotonic()))
         return count
@@ -71,22 +61,14 @@ class Server(StrictClient):
 
 @contextlib.contextmanager
 def running(program, maxmemory_mib, *flags):
+    flags = ["--maxmemory", f"{maxmemory_mib}mb", *flags]
     if program == VALKEY:
-        flags = ("--maxmemory-policy", "allkeys-lru", *flags)
+        node = Valkey("--maxmemory-policy", "allkeys-lru", *flags, binary=program)
+    else:
+        node = Node("--save", "", *flags, binary=program)
 
-    nodes.PROGRAM = program
-    with tempfile.TemporaryDirectory() as folder:
-        node = nodes.Node(folder, ["--save", "", "--maxmemory", f"{maxmemory_mib}mb", *flags], launcher=[])
-        try:
-            nodes.wait_for("the server listens", lambda: connect(node))
-            yield connect(node)
-        finally:
-            node.kill()
-
-
-def connect(node):
-    with contextlib.suppress(OSError):
-        return Server(node.process, node.port)
+    with node:
+        yield Connection(node.wait_until_ready())
 
 
 def shuffled(kind):
@@ -120,7 +102,7 @@ def kept():
         for program, bytes_per_s in (VALKEY, None), (RONDACHE, rate), (RONDACHE, None):
             with running(program, 100) as server:
                 server.fill(sample, total, bytes_per_s)
-                counts.append(int(server("DBSIZE")))
+                counts.append(server("DBSIZE"))
                 peak = server.status_mib("VmHWM")
         bars.append((f"{title}, {size:,} bytes", counts[1] / counts[0]))
         row(title, f"{size:,}", f"{counts[0]:,}", f"{counts[1]:,}", f"{bars[-1][1]:.2f}", f"{counts[2] / counts[0]:.2f}", f"{peak:.0f}")
@@ -134,7 +116,7 @@ def draw(bars):
         shapes.append(chart.text(16, y + 18, title, "start"))
         shapes += chart.bars(370, y, 420, {"Rondache": ratio, "Valkey": 1}, "{:.1f} ×", largest)
 
-    chart.save(pathlib.Path(__file__).resolve().parents[2] / "docs/memory.svg", shapes, height=y + 56)
+    chart.save(ROOT / "docs/memory.svg", shapes, height=y + 56)
 
 
 def collections():
@@ -153,9 +135,9 @@ def collections():
         (command, *words), sizes = line.encode().split(), []
         for program in VALKEY, RONDACHE:
             with running(program, 0) as server:
-                before = int(server.info("used_memory"))
+                before = server.info("used_memory")
                 server.pipe(request(command, b"key:%08d" % key, *words) for key in range(count))
-                sizes.append((int(server.info("used_memory")) - before) / count)
+                sizes.append((server.info("used_memory") - before) / count)
         row(title, f"{sizes[0]:,.0f}", f"{sizes[1]:,.0f}", f"{sizes[1] / sizes[0]:.2f}")
 
 
@@ -173,12 +155,12 @@ def hashes():
         for program in VALKEY, RONDACHE:
             with running(program, 100) as server:
                 written, compressed = 0, None
-                while int(server.info("evicted_keys")) <= written / 5:
+                while server.info("evicted_keys") <= written / 5:
                     server.pipe(request(b"HSET", name(key), *sample[key % len(sample)]) for key in range(written, written + 5000))
                     written += 5000
                     while program == RONDACHE and compressed != (compressed := server.info("compressed_values")):
                         time.sleep(0.1)
-                counts.append(int(server("DBSIZE")))
+                counts.append(server("DBSIZE"))
         row(title, f"{counts[0]:,}", f"{counts[1]:,}", f"{counts[1] / counts[0]:.2f}")
 
 
@@ -188,13 +170,12 @@ def cluster():
         sample = shuffled(values.KINDS[title])
         with running(VALKEY, 100) as server:
             server.fill(sample, 200 * MIB)
-            theirs = 3 * int(server("DBSIZE"))
+            theirs = 3 * server("DBSIZE")
 
-        nodes.PROGRAM = RONDACHE
-        with nodes.Cluster("--maxmemory", "100mb") as three:
-            server = connect(three.add(3)[0])
+        with Cluster("--maxmemory", "100mb", binary=RONDACHE) as three:
+            server = Connection(three.add(3)[0])
             server.fill(sample, 750 * MIB, 12 * MIB)
-            ours = int(server("DBSIZE"))
+            ours = server("DBSIZE")
         row(title, f"{theirs:,}", f"{ours:,}", f"{ours / theirs:.2f}")
 
 
@@ -268,7 +249,7 @@ def latency():
     def p99(first, then, *flags):
         with running(RONDACHE, 100, *flags) as server:
             keys = present(server, server.fill(first, 65 * MIB))
-            writer = multiprocessing.Process(target=lambda: write(Server(None, server.port), then))
+            writer = multiprocessing.Process(target=lambda: write(Connection(server.node), then))
             writer.start()
             times = []
             while writer.is_alive():

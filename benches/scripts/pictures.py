@@ -22,13 +22,11 @@ import subprocess
 import sys
 import time
 
-sys.dont_write_bytecode = True
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
 import chart
-import nodes
+from pykit import ROOT, Client, Cluster
 from chart import COLOURS, line, text
 
-DOCS = pathlib.Path(__file__).resolve().parents[2] / "docs"
+DOCS = ROOT / "docs"
 KEYS = [b"page:%d" % number for number in range(100_000)]
 SLOTS = 16384
 TTL_S, WATCH_S, STEP_S = 300, 660, 5
@@ -38,17 +36,17 @@ cleanup = contextlib.ExitStack()
 
 
 def new_cluster(*flags):
-    return cleanup.enter_context(nodes.Cluster("--threads=1", *flags, patience_s=300))
+    return cleanup.enter_context(Cluster("--threads=1", *flags, binary=RONDACHE, patience_s=300))
 
 
-class Client(nodes.StrictClient):
-    def missing(self, keys):
-        """Reads the keys, and returns those without a value. `reply` would be too slow for that."""
-        self.socket.sendall(b"MGET %b\r\nPING\r\n" % b" ".join(keys))
-        replies = b""
-        while not replies.endswith(b"+PONG\r\n"):
-            replies += self.reader.read1() or sys.exit("the node has ended")
-        return [key for key, value in zip(keys, replies[:-7].split(b"$")[1:], strict=True) if value == b"-1\r\n"]
+def missing(client, keys):
+    """Reads the keys, and returns those without a value. `Client.reply` would be too slow for that."""
+    client.socket.sendall(b"MGET %b\r\nPING\r\n" % b" ".join(keys))
+
+    replies = b""
+    while not replies.endswith(b"+PONG\r\n"):
+        replies += client.reader.read1() or sys.exit("the node has ended")
+    return [key for key, value in zip(keys, replies[:-7].split(b"$")[1:], strict=True) if value == b"-1\r\n"]
 
 
 def draw_ring(x, title, slots):
@@ -82,7 +80,7 @@ def placement():
     tables = []
     for _ in range(size):
         ports = [node.port for node in cluster.add()]
-        ranges = Client(ports[0] + 1000)("CLUSTER", "SLOTS")
+        ranges = Client(cluster.nodes[0].redirect_port, strict=True)("CLUSTER", "SLOTS")
         # The ports of one node differ by thousands.
         numbers = lambda holders: [[port % 1000 for port in ports].index(holder[1] % 1000) for holder in holders]
         tables.append({slot: numbers(holders) for first, last, *holders in ranges for slot in range(int(first), int(last) + 1)})
@@ -114,13 +112,13 @@ def store(client, keys, ttl_s=TTL_S):
 
 def count_misses(port):
     """Fills a node, reads 10,000 random keys a second, and stores the missing ones. Returns the misses of each step."""
-    client, began = Client(port), time.monotonic()
+    client, began = Client(port, strict=True), time.monotonic()
     store(client, KEYS)
     print(f"filled in {time.monotonic() - began:.1f} s", flush=True)
     misses, reads = [0] * (WATCH_S // STEP_S), 0
     while (now_s := time.monotonic() - began) < WATCH_S:
         # An inline command may have 64 KB.
-        missed = [key for _ in range(2) for key in client.missing(random.choices(KEYS, k=5000))]
+        missed = [key for _ in range(2) for key in missing(client, random.choices(KEYS, k=5000))]
         misses[int(now_s / STEP_S)] += len(missed)
         reads += 10_000
         store(client, missed)
@@ -144,12 +142,12 @@ def avalanche():
 
 def watch_forecast(port, prefix, follows):
     """Fills keys with a TTL of 90 s, and reads 7,000 a second. Prints the forecast, and the worst second of each TTL."""
-    client, keys = Client(port), [b"%b%d" % (prefix.encode(), number) for number in range(len(KEYS))]
+    client, keys = Client(port, strict=True), [b"%b%d" % (prefix.encode(), number) for number in range(len(KEYS))]
     store(client, keys, 90)
     for turn in range(2):
         misses, began = collections.Counter(), time.monotonic()
         for step in range(50 * 98):
-            missed = client.missing(random.choices(keys, k=140))
+            missed = missing(client, random.choices(keys, k=140))
             misses[time.strftime("%X", time.gmtime())] += len(missed)
             store(client, missed, 90)
             if (turn, step) == (0, 50 * 10):
@@ -167,8 +165,8 @@ def forecast():
 
 
 def shield(scenario, *options):
-    bench = pathlib.Path(nodes.PROGRAM).with_name("rondache-bench")
-    report = subprocess.check_output([bench, "shield", scenario, "--rondache", nodes.PROGRAM, "--curves", "--format=json", *options])
+    bench = pathlib.Path(RONDACHE).with_name("rondache-bench")
+    report = subprocess.check_output([bench, "shield", scenario, "--rondache", RONDACHE, "--curves", "--format=json", *options])
 
     # The title of the curves is that of the figures, followed by the conditions.
     (title, figures), (long_title, points) = sorted(json.loads(report).items())
@@ -183,6 +181,6 @@ def shield(scenario, *options):
 
 
 if __name__ == "__main__":
-    nodes.PROGRAM = sys.argv[1]
+    RONDACHE = sys.argv[1]
     with cleanup:
         {"placement": placement, "avalanche": avalanche, "forecast": forecast, "shield": shield}[sys.argv[2]](*sys.argv[3:])

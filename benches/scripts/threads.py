@@ -12,19 +12,16 @@ import contextlib
 import os
 import random
 import statistics
-import sys
 import tempfile
 import time
 from binascii import crc_hqx
 from pathlib import Path
 
-sys.dont_write_bytecode = True
-sys.path.append(str(Path(__file__).resolve().parents[2] / "cluster-tests/bystanders"))
 import chart
-import nodes
+from pykit import Cluster, cpu_seconds, node_binary, request
 
 KEYS, ROUND_REQUESTS, VALUE = 1 << 20, 1 << 17, b"v" * 64
-REQUESTS = {"GET": nodes.request("GET", "#" * 16), "SET": nodes.request("SET", "#" * 16, VALUE)}
+REQUESTS = {"GET": request("GET", "#" * 16), "SET": request("SET", "#" * 16, VALUE)}
 # The limit, the number of nodes, and the title, command and number of keys of each load.
 CASES = [
     ("1gb", 1, [("GET", "GET", KEYS), ("SET", "SET", KEYS), ("GET of one key", "GET", 1), ("SET of one key", "SET", 1)]),
@@ -35,8 +32,7 @@ CASES = [
 
 def own_keys(node):
     """The numbers of the keys that the node owns."""
-    ranges = nodes.Client(node.port + 1000)("CLUSTER", "SLOTS")
-    slots = {slot for first, last, owner, *_ in ranges if owner[1] == node.port + 1000 for slot in range(first, last + 1)}
+    slots = set(node.owned_slots())
     return [key for key in range(KEYS) if crc_hqx(b"key:%012d" % key, 0) % 16384 in slots]
 
 
@@ -53,7 +49,7 @@ class Requests:
         at = random.randint(0, self.count - count) * self.size
         end = at + count * self.size
         client.socket.settimeout(None)
-        client.socket.sendall(nodes.request("CLIENT", "REPLY", "OFF"))
+        client.socket.sendall(request("CLIENT", "REPLY", "OFF"))
         while at < end:
             at += os.sendfile(client.socket.fileno(), self.file.fileno(), at, end - at)
         client("CLIENT", "REPLY", "ON")
@@ -63,7 +59,8 @@ class Target:
     """Separate clusters. The first node of each is filled, and has one connection for each of its workers."""
 
     def __init__(self, stack, limit, count, workers, clusters):
-        self.clusters = [stack.enter_context(nodes.Cluster("--maxmemory", limit, "--threads", str(workers))).add(count) for _ in range(clusters)]
+        flags = ["--maxmemory", limit, "--threads", workers]
+        self.clusters = [stack.enter_context(Cluster(*flags, binary=options.program)).add(count) for _ in range(clusters)]
         self.clients, self.loads = [], []
         for node, *_ in self.clusters:
             keys = own_keys(node) if count > 1 else list(range(KEYS))
@@ -78,7 +75,7 @@ class Target:
             self.loads += [(requests, client) for client in clients]
 
     def cpu_ns(self):
-        return sum(int(task.read_text().split()[0]) for node, *_ in self.clusters for task in Path(f"/proc/{node.process.pid}").glob("task/*/schedstat"))
+        return sum(cpu_seconds(node.process.pid) for node, *_ in self.clusters) * 1e9
 
     def round(self):
         """Returns the requests a second, and the first nodes' CPU time for each in ns."""
@@ -114,10 +111,10 @@ def draw(workers, curves):
 
 cores = len(os.sched_getaffinity(0))
 parser = argparse.ArgumentParser(description=__doc__)
-parser.add_argument("program", nargs="?", default=nodes.PROGRAM, help="default: %(default)s")
+parser.add_argument("program", nargs="?", default=node_binary(), help="default: %(default)s")
 parser.add_argument("--workers", type=int, nargs="+", default=[1 << power for power in range(cores.bit_length())])
 parser.add_argument("--rounds", type=int, default=15)
 parser.add_argument("--svg", type=Path, default="threads.svg", help="default: %(default)s")
 options = parser.parse_args()
-nodes.PROGRAM = options.program
+
 chart.save(options.svg, draw(options.workers, dict(measure(options.workers, options.rounds))))

@@ -10,7 +10,9 @@ import subprocess
 import sys
 import tarfile
 
-FOLDER = pathlib.Path(__file__).resolve().parents[2] / "target" / "values"
+from pykit import ROOT
+
+FOLDER = ROOT / "target/values"
 PAGE_BYTES_MAX = 256 * 1024
 
 

@@ -14,7 +14,8 @@ from binascii import crc_hqx
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from nodes import Bystander, Client, Cluster, record, request
+from bystander import Bystander, record
+from pykit import Cluster, request
 
 # A value, and about the bytes that its key needs without compression.
 VALUES = {"small keys": (lambda rng: rng.randbytes(100), 140), "JSON": (record, 900)}
@@ -53,16 +54,17 @@ def fill(nodes, thousands, value):
         return nodes[0].client().fill("key", thousands, value)
     # Each key goes to its owner, as from a cluster client.
     tags = {crc_hqx(b"%d" % tag, 0) % 16384: tag for tag in range(200_000)}
-    ranges = Client(nodes[0].port + 1000)("CLUSTER", "SLOTS")
 
     def fill_owner(node):
         client, rng = node.client(), random.Random(node.port)
-        slots = [slot for first, last, owner, *_ in ranges if owner[1] == node.port + 1000 for slot in range(first, last + 1)]
+        slots = node.owned_slots()
         requests = [request("SET", f"key:{{{tags[slot]}}}######", value(rng)) for slot in rng.sample(slots, len(slots))]
         batches = [b"".join(requests[at : at + 250]).split(b"######") for at in range(0, len(requests), 250)]
         for turn, pieces in enumerate(rng.choices(batches, k=len(batches) * len(thousands) * 1000 // len(tags))):
             client.socket.sendall((b"%06d" % turn).join(pieces))
-            assert (replies := client.reader.read(5 * (len(pieces) - 1))) == b"+OK\r\n" * (len(pieces) - 1), replies[:200]
+            expected = b"+OK\r\n" * (len(pieces) - 1)
+            replies = client.reader.read(len(expected))
+            assert replies == expected, replies[:200]
 
     with ThreadPoolExecutor(len(nodes)) as pool:
         list(pool.map(fill_owner, nodes))

@@ -17,8 +17,10 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from nodes import MIB, Bystander, Client, Cluster, Refusal, record, request, wait_for
+from bystander import Bystander, record
+from pykit import Client, Cluster, Refusal, request, threads_of, wait_for
 
+MIB = 1 << 20
 # All nodes and clients may share two processors. The longest wait of each test is printed.
 WAIT_MS_MAX = 250
 
@@ -75,7 +77,7 @@ class Case(unittest.TestCase):
 
     def owner_of(self, db):
         self.cluster.nodes[0].client(db)("SET", "probe", 1)
-        return max(self.cluster.nodes, key=lambda node: b"db%d:" % db in Client(node.port + 1000)("INFO", "keyspace"))
+        return max(self.cluster.nodes, key=lambda node: b"db%d:" % db in Client(node.redirect_port)("INFO", "keyspace"))
 
     def cgroup(self, controller):
         """The folder of a new cgroup with this controller, in version 1 or 2."""
@@ -363,7 +365,8 @@ class Memory(Case):
         client.fill("key", range(70), kilobyte)
         with self.harmless(node):
             stalling.socket.sendall(request("SET", "stalled", bytes(80 * MIB))[:-10])
-            for other in (others := [node.client() for _ in range(8)]):
+            others = [node.client() for _ in range(8)]
+            for other in others:
                 other.socket.sendall(request("SET", "stalled", bytes(MIB))[:-10])
             began = time.monotonic()
             self.assertEqual(client("SET", "medium", bytes(MIB)), "OK")
@@ -403,7 +406,7 @@ class Memory(Case):
             node.process.send_signal(signal.SIGSTOP)
         wait_for("the survivor owns nearly all slots", lambda: survivor.info("cluster_slots_owned") > 16_000)
         # The messages that pile up for a slow coordinator are far larger than these keys.
-        for thread in Path(f"/proc/{survivor.process.pid}/task").iterdir():
+        for thread in threads_of(survivor.process.pid):
             if (thread / "comm").read_text() == "coordinator\n":
                 os.setpriority(os.PRIO_PROCESS, int(thread.name), 3)
         for node in frozen:
@@ -521,8 +524,8 @@ class KeptKeys(Case):
             value = os.urandom(4000)
             client.all([("RPUSH", "list", value, "same", "same"), ("SADD", "set", value), ("ZADD", "zset", at / 7, value),
                         ("HSET", "hash", at, value), ("XADD", "stream", "*", at, value), ("APPEND", "string", value)])
-        lines = "EXPIRE list 999, HEXPIRE hash 999 FIELDS 1 7, XGROUP CREATE stream g 0, XREADGROUP GROUP g c COUNT 9 STREAMS stream >"
-        client.all(line.split() for line in lines.split(","))
+        lines = ["EXPIRE list 999", "HEXPIRE hash 999 FIELDS 1 7", "XGROUP CREATE stream g 0", "XREADGROUP GROUP g c COUNT 9 STREAMS stream >"]
+        client.all(line.split() for line in lines)
         self.assertIsInstance(client("DUMP", "list"), Refusal)
         node.tool("export", file, "--format", "redis", "--verify")
         copy.tool("import", file)
@@ -564,7 +567,7 @@ class Time(Case):
 
     def test_time_of_a_request_grows_only_with_its_length(self):
         nodes = self.start(2, "--threads 1 --replicas 1")
-        own_tags = [tag for tag in range(100) if Client(nodes[0].port + 1000)("GET", tag) is None][:2]
+        own_tags = [tag for tag in range(100) if Client(nodes[0].redirect_port)("GET", tag) is None][:2]
         with self.harmless(nodes[0]):
             words = (word for tag in own_tags for at in range(25_000) for word in (f"{{{tag}}}{at}", 1))
             self.assertEqual(nodes[0].client()("MSET", *words), "OK")

@@ -4,7 +4,8 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from support import run, step, wait_until
+from pykit import run
+from support import step, wait_until
 
 PASSWORD = "secret"
 

@@ -13,7 +13,8 @@ import threading
 
 import machine
 from machine import CACHE, IMAGE
-from support import attempt, run, start, step, wait_until
+from pykit import Process, attempt, run
+from support import start, step, wait_until
 
 FOLDER = CACHE / "kubernetes"
 # The first address of the services is that of the API, so pods reach it without a proxy.
@@ -124,7 +125,7 @@ def start_guest(cleanup, root):
         "-append", "root=/dev/nvme0n1 rw init=/init console=ttyS0 panic=1 quiet mitigations=off",
         "-drive", f"file={FOLDER}/disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=1",
         "-netdev", "tap,id=net,ifname=guest,script=no,downscript=no", "-device", "virtio-net-pci,netdev=net",
-    )
+    )  # fmt: skip
     is_ready = lambda node: {"Ready": "True"}.items() <= {of["type"]: of["status"] for of in node["status"]["conditions"]}.items()
     wait_until("the kubelet is ready", lambda: any(map(is_ready, get("nodes")["items"])), seconds=600, pause=3)
 
@@ -139,8 +140,8 @@ class Endpoints(threading.Thread):
         options = ["--conf-file=", "--pid-file=", "--no-resolv", "--no-hosts", "--local=/#/", f"--addn-hosts={self.hosts}"]
         self.dns = start(cleanup, FOLDER / "dns.log", "dnsmasq", "--no-daemon", *options)
         watch = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices?watch=1&timeoutSeconds=7200"
-        self.watch = subprocess.Popen(["kubectl", "get", f"--raw={watch}"], stdout=subprocess.PIPE)
-        cleanup(lambda: (self.watch.kill(), self.watch.wait()))
+        self.watch = Process("kubectl", "get", f"--raw={watch}", stdout=subprocess.PIPE)
+        cleanup(self.watch.kill)
         self.start()
 
     def run(self):

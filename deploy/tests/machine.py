@@ -11,7 +11,8 @@ import shutil
 import unittest
 from pathlib import Path
 
-from support import DEPLOY, TARGET, attempt, need, run, step
+from pykit import TARGET, attempt, need, run
+from support import DEPLOY, step
 
 CACHE = TARGET / "deploy"
 PACKAGES = TARGET / "packages"

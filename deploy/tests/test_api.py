@@ -6,7 +6,8 @@ import unittest
 import kubernetes
 import machine
 from kubernetes import FOLDER, get, kubectl
-from support import CHART, attempt, run, wait_until
+from pykit import attempt, run
+from support import CHART, wait_until
 
 EVERYTHING = [
     "tls.secret=certificate", "tls.authClients=true", "tls.keepPlainPorts=true", "auth.users={shop on >word ~* +@all}",

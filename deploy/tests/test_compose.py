@@ -10,7 +10,8 @@ from pathlib import Path
 import database
 import machine
 from machine import CACHE, IMAGE
-from support import DEPLOY, Client, Load, Refused, attempt, fetch, run, start, step, wait_until
+from pykit import RefusedError, attempt, fetch, run
+from support import DEPLOY, Load, connect, start, step, wait_until
 
 # More than the replicas are behind under this load.
 LAG_S = 0.5
@@ -41,20 +42,20 @@ class Image(unittest.TestCase):
 
     def test_node_without_a_password_names_the_variable(self):
         container = self.start(IMAGE)
-        with Client(address(container)) as client, self.assertRaisesRegex(Refused, "RONDACHE_REQUIREPASS"):
+        with connect(address(container)) as client, self.assertRaisesRegex(RefusedError, "RONDACHE_REQUIREPASS"):
             client.reply()
         self.assertEqual(run("podman", "exec", container, "sh", "-c", "redis-cli ping; id -u"), "PONG\n999")
 
     def test_flags_and_variables_reach_the_node(self):
         container = self.start("--env=RONDACHE_REQUIREPASS=word", IMAGE, "rondache", "--port", "7000")
-        with Client(address(container), 7000, "word") as client:
+        with connect(address(container), 7000, "word") as client:
             self.assertEqual(client("PING"), "PONG")
 
     def test_flags_and_volume_of_redis_work_as_in_its_image(self):
         volume = Path(self.enterContext(tempfile.TemporaryDirectory()))
         os.chown(volume, 999, 999)
         container = self.start(f"--volume={volume}:/data", IMAGE, "--appendonly", "yes", "--requirepass", "word")
-        with wait_until("it listens", lambda: Client(address(container), password="word")) as client:
+        with wait_until("it listens", lambda: connect(address(container), password="word")) as client:
             self.assertEqual(client("CONFIG", "GET", "maxmemory-policy", "ttl-jitter")[1::2], ["noeviction", "0"])
             client("SET", "job", 1)
         run("podman", "stop", "--time=60", container)
@@ -67,7 +68,7 @@ class Image(unittest.TestCase):
         config.write_text(database.config("host.containers.internal") + f'[cache]\nnodes = ["{node}:6379"]\n')
         options = [f"--env=PGPASSWORD={database.PASSWORD}", "--env=REDISCLI_AUTH=word", f"--volume={config}:/invalidator.toml:ro"]
         self.start(*options, IMAGE, "rondache-invalidator", "run", "--config=/invalidator.toml")
-        with Client(node, password="word") as client:
+        with connect(node, password="word") as client:
             database.check_invalidation(client)
 
     def test_bad_input_ends_the_container_with_the_remedy(self):
@@ -120,13 +121,13 @@ class Compose(unittest.TestCase):
 
         # The killed node misses the stop, and starts first.
         load.stop()
-        with Client(survivors[0], password=password) as client:
+        with connect(survivors[0], password=password) as client:
             keys = client("DBSIZE")
         compose("stop", "rondache")
         run("podman", "start", "rondache-rondache-3")
         wait_until("it waits", lambda: "meets former members" in attempt("podman", "logs", "rondache-rondache-3").stderr)
         self.scale(3)
-        with Client(address("rondache-rondache-3"), password=password) as client:
+        with connect(address("rondache-rondache-3"), password=password) as client:
             self.assertEqual(client("DBSIZE"), keys)
 
 

@@ -11,7 +11,8 @@ import database
 import kubernetes
 import machine
 from kubernetes import get, kubectl
-from support import CHART, Client, Load, Refused, fetch, run, step, wait_until
+from pykit import RefusedError, fetch, run
+from support import CHART, Load, connect, step, wait_until
 
 # An emulated machine stalls for seconds while it starts a container.
 VALUES = [
@@ -53,9 +54,9 @@ class Kubelet(unittest.TestCase):
     def accepts(self, password):
         def at(host):
             try:
-                with Client(host) as client:
+                with connect(host) as client:
                     return client("AUTH", password) == "OK"
-            except Refused:
+            except RefusedError:
                 return False
 
         return {at(host) for host in self.hosts()}
@@ -69,7 +70,7 @@ class Kubelet(unittest.TestCase):
         database.start(self.addCleanup)
         kubectl("create", "secret", "generic", "postgres", f"--from-literal=password={database.PASSWORD}")
         self.deploy("invalidator.enabled=true", "invalidator.secret=postgres", f"invalidator.config={database.config(kubernetes.API)}")
-        with Client(self.hosts()[0], password=self.password()) as client:
+        with connect(self.hosts()[0], password=self.password()) as client:
             database.check_invalidation(client)
 
     def test_no_request_fails_while_the_cluster_changes(self):
@@ -117,7 +118,7 @@ class Kubelet(unittest.TestCase):
     def fill(self, password):
         """Writes values whose size changes whenever about as much as the cluster holds was written."""
         written, deadline = 0, time.monotonic() + WRITING_S
-        with Client(self.hosts()[0], password=password) as client:
+        with connect(self.hosts()[0], password=password) as client:
             while time.monotonic() < deadline or written < 1_000_000_000:
                 size = [30_000, 2_000, 300_000, 8_000, 100_000][written // 200_000_000 % 5]
                 pairs = [(f"fill:{random.getrandbits(64)}", bytes(size)) for _ in range(1_000_000 // size)]

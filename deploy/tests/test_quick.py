@@ -4,7 +4,6 @@ import json
 import math
 import os
 import re
-import socket
 import tempfile
 import time
 import tomllib
@@ -12,9 +11,10 @@ import unittest
 import urllib.parse
 from pathlib import Path
 
-from support import CHART, DEPLOY, TARGET, Client, Refused, attempt, fetch, need, run, start, wait_until
+from pykit import Node, RefusedError, Valkey, attempt, fetch, make_certificate, need, node_binary, reserved_port, run
+from support import CHART, DEPLOY, start, wait_until
 
-PROGRAM = os.environ.get("TEST_NODE_BINARY", TARGET / "debug/rondache")
+PROGRAM = node_binary("debug")
 ALERTS = DEPLOY / "monitoring/alerts.yaml"
 SETTINGS = (DEPLOY.parent / "docs/configuration.md").read_text()
 
@@ -28,11 +28,6 @@ def block(text, heading):
     """The lines of a YAML text that are indented below this one."""
     indent = " " * (len(heading) - len(heading.lstrip()) + 2)
     return re.sub(f"(?m)^{indent}", "", re.search(f"(?m)^{re.escape(heading)}\n(({indent}.*\n)+)", text)[1])
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 class Case(unittest.TestCase):
@@ -54,34 +49,29 @@ class Monitoring(Case):
         for alert in re.findall(r"alert: (\w+)", ALERTS.read_text()):
             self.assertIn(f'alertname="{alert}"', cases.read_text())
 
-    def start_node(self, zone, *options):
-        """Returns its ports for clients, for HTTP, and for other nodes."""
-        log, dir = self.folder / f"{zone}.log", self.folder / zone
-        dir.mkdir()
-        common = ["--listen=127.0.0.1:0", "--threads=1", "--maxmemory=64mb", "--shield-rules=page:", f"--dir={dir}"]
-        start(self.addCleanup, log, PROGRAM, *common, f"--zone={zone}", *options)
-        port = int(wait_until("it listens", lambda: re.search(r"accept connections on 127.0.0.1:(\d+)\s", log.read_text()))[1])
-        with Client("127.0.0.1", port) as client:
-            return [port, *(client("CONFIG", "GET", name)[1].split(":")[1] for name in ("admin-listen", "bus-listen"))]
+    def start_node(self, *flags):
+        node = Node("--threads=1", "--maxmemory=64mb", "--shield-rules=page:", *flags, binary=PROGRAM)
+        return self.enterContext(node).wait_until_ready()
 
     def test_every_query_finds_data_of_a_real_cluster(self):
         need("prometheus", "promtool", "openssl")
         key, certificate = self.folder / "key", self.folder / "certificate"
-        curve = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc"]
-        run("openssl", "req", "-x509", *curve, "-days", "10", "-subj", "/CN=node", "-keyout", key, "-out", certificate)
+        make_certificate(key, certificate, days=10)
         tls = ["--tls-listen=127.0.0.1:0", f"--tls-cert-file={certificate}", f"--tls-key-file={key}", "--tls-auth-clients=no"]
-        port, admin, bus = self.start_node("north", *tls)
-        admins = [admin, self.start_node("south", f"--join=127.0.0.1:{port}@{bus}")[1]]
-        wait_until("both are members", lambda: json.loads(fetch(f"http://127.0.0.1:{admin}/cluster"))["live_members"] == 2)
-        wait_until("the cluster is whole", lambda: fetch(f"http://127.0.0.1:{admin}/healthz"))
-        job = {"job_name": "rondache", "static_configs": [{"targets": [f"127.0.0.1:{admin}" for admin in admins]}]}
+        north = self.start_node("--zone=north", *tls)
+        south = self.start_node("--zone=south", f"--join={north.address}")
+        wait_until("both are members", lambda: north.status().get("live_members") == 2)
+        wait_until("the cluster is whole", lambda: north.get("/healthz"))
+
+        targets = [f"127.0.0.1:{node.admin_port}" for node in (north, south)]
+        job = {"job_name": "rondache", "static_configs": [{"targets": targets}]}
         config = self.file("prometheus.yaml", json.dumps({"global": {"scrape_interval": "500ms"}, "scrape_configs": [job]}))
-        address = f"127.0.0.1:{free_port()}"
+        address = f"127.0.0.1:{self.enterContext(reserved_port())}"
         options = [f"--config.file={config}", f"--storage.tsdb.path={self.folder}/data", f"--web.listen-address={address}"]
         start(self.addCleanup, self.folder / "prometheus.log", "prometheus", *options)
 
         def values_of(query):
-            with Client("127.0.0.1", port) as client, self.assertRaises(Refused):
+            with north.client(strict=True) as client, self.assertRaises(RefusedError):
                 name = f"page:{time.monotonic()}"
                 for words in [("GET", name), ("SET", name, 1), ("GET", name), ("SET", "text", "a"), ("INCR", "text")]:
                     client(*words)
@@ -101,7 +91,7 @@ class Monitoring(Case):
         wait_until("both nodes send", lambda: len(values_of('rondache_bus_sent_bytes_total{to="other_zone"} > 1000')) == 2)
 
         # promtool lints only the format before OpenMetrics, in which HELP and TYPE name a counter with its `_total`.
-        text = fetch(f"http://127.0.0.1:{admin}/metrics")
+        text = fetch(f"http://127.0.0.1:{north.admin_port}/metrics")
         text = re.sub(r"# HELP (\S+) (.*)\n# TYPE \1 counter", r"# HELP \1_total \2\n# TYPE \1_total counter", text)
         run("promtool", "check", "metrics", input=text)
 
@@ -187,9 +177,8 @@ class Entrypoint(Case):
         servers = ["valkey-server", os.environ.get("TEST_REDIS_SERVER", "redis-server")]
         need(*servers)
         theirs = ["user", "requirepass-file"]
-        for server in servers:
-            start(self.addCleanup, self.folder / "log", server, "--bind", "127.0.0.1", "--port", port := free_port())
-            with wait_until("it listens", lambda: Client("127.0.0.1", port)) as client:
+        for binary in servers:
+            with Valkey(binary=binary) as server, server.wait_until_ready().client(strict=True, decode=True) as client:
                 theirs += client("CONFIG", "GET", "*")[::2]
         ours = set(re.findall(r"### `(.*?)`", SETTINGS)) - set(theirs)
         self.assertEqual(self.program_for(*(f"--{name}" for name in theirs), RONDACHE_DIR="/data"), "redis-server")
@@ -211,7 +200,8 @@ class Packages(Case):
     def test_manual_and_completions_name_the_settings(self):
         self.assertIn(r"write\-acks", run(PROGRAM, "manual"))
         script = self.file("completions", run(PROGRAM, "completions", "bash"))
-        line = f"source {script}; COMP_WORDS=(rondache --write); COMP_CWORD=1; _rondache rondache --write rondache; echo $COMPREPLY"
+        line = f"source {script}; COMP_WORDS=(rondache --write); COMP_CWORD=1; "
+        line += "_rondache rondache --write rondache; echo $COMPREPLY"
         self.assertEqual(run("bash", "-c", line), "--write-acks")
 
 

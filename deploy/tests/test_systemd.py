@@ -8,7 +8,8 @@ from pathlib import Path
 import database
 import machine
 from machine import CACHE, PACKAGES
-from support import Client, Load, attempt, run, start, step, wait_until
+from pykit import attempt, run
+from support import Load, connect, start, step, wait_until
 
 CONFIG = "/etc/rondache/rondache.toml"
 
@@ -47,7 +48,7 @@ class Service(unittest.TestCase):
         password = self.shell("cat /etc/rondache/password")
 
         def maxmemory():
-            with Client("127.0.0.1", password=password) as client:
+            with connect("127.0.0.1", password=password) as client:
                 return client("CONFIG", "GET", "maxmemory")[1]
 
         self.shell(f"sed -i 's/^#maxmemory/maxmemory/' {CONFIG} && systemctl reload rondache")
@@ -60,11 +61,11 @@ class Service(unittest.TestCase):
         (self.root / "etc/rondache/invalidator.toml").write_text(database.config("127.0.0.1"))
         (self.root / "etc/rondache/invalidator.env").write_text(f"PGPASSWORD={database.PASSWORD}\nREDISCLI_AUTH={password}\n")
         self.shell("chmod 600 /etc/rondache/invalidator.env && systemctl enable --now rondache-invalidator")
-        with Client("127.0.0.1", password=password) as client:
+        with connect("127.0.0.1", password=password) as client:
             database.check_invalidation(client)
 
         # Without replicas, only a handoff saves the keys.
-        with Client("127.0.0.1", password=password) as client:
+        with connect("127.0.0.1", password=password) as client:
             client("CONFIG", "SET", "replicas", 0)
         secrets = [f"--requirepass={password}", f"--cluster-secret-file={self.root}/etc/rondache/cluster-secret"]
         options = ["--port=6380", "--join=127.0.0.1", f"--dir={self.root}/root"]

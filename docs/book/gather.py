@@ -9,7 +9,8 @@ import json
 import mimetypes
 import sys
 
-from pages import DOCS, LINK, ROOT, pages
+from pages import DOCS, LINK, pages
+from pykit import ROOT
 
 
 def name_in_book(file):

@@ -4,9 +4,9 @@ import os
 import re
 from collections import Counter
 from dataclasses import dataclass
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from pykit import ROOT
+
 DOCS = ROOT / "docs"
 
 BLOCK = re.compile(r"(?P<marks>(?:^ *<!--.*-->\n)*)^(?P<indent> *)```(?P<language>.*)\n(?P<text>(?:.*\n)*?) *```$", re.M)

@@ -13,8 +13,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from pages import ROOT, blocks, commands, is_for_developers
-from tools import PROGRAM, run
+from pages import blocks, commands, is_for_developers
+from pykit import ROOT, node_binary, run
 
 PATIENCE_S = 60
 STARTS_NODE = re.compile(r"rondache($| --(?!escaped)| demo| \S+\.conf)")
@@ -23,7 +23,7 @@ NEEDS_NODE = re.compile(r"\bredis-cli |\bcurl |\brondache (?!secret|check|comple
 
 class Shell:
     def __init__(self, folder):
-        (folder / "rondache").symlink_to(PROGRAM)
+        (folder / "rondache").symlink_to(node_binary("debug"))
         # A terminal, because redis-cli prints its replies in another form to a pipe.
         self.terminal, end = pty.openpty()
         env = {"PATH": f"{folder}:{os.environ['PATH']}", "TERM": "dumb", "LC_ALL": "C.UTF-8", "RONDACHE_THREADS": "1"}

@@ -11,10 +11,11 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from pages import ROOT, blocks, commands, is_for_developers, pages, prose
+from pages import blocks, commands, is_for_developers, pages, prose
 from session import is_played
-from tools import PROGRAM, attempt, make_certificate, need, run
+from pykit import ROOT, attempt, make_certificate, need, node_binary, run
 
+PROGRAM = node_binary("debug")
 BLOCKS = [block for page in pages() for block in blocks(page)]
 # Code in sentences and tables.
 SPANS = sorted({" ".join(span.split()) for page in pages() for span in re.findall(r"`([^`]+)`", prose(page))})

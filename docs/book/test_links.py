@@ -7,8 +7,8 @@ import unittest
 from pathlib import Path
 from urllib.parse import unquote
 
-from pages import DOCS, ROOT, anchors, links, pages
-from tools import need, run
+from pages import DOCS, anchors, links, pages
+from pykit import ROOT, need, run
 
 
 class Sources(unittest.TestCase):

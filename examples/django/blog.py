@@ -72,12 +72,14 @@ def paged_list(request, id):
 
 
 def join(request, id):
-    return cached(f"join:{id}:{version(f'post:{id}', 'authors')}", Post.objects.filter(id=id).values("title", "author__name"))
+    query = Post.objects.filter(id=id).values("title", "author__name")
+    return cached(f"join:{id}:{version(f'post:{id}', 'authors')}", query)
 
 
 def hashed_query(request, id):
     query = Post.objects.filter(id__gte=id, title__icontains=request.GET.get("word", "")).values("title")
-    return cached(f"query:{hashlib.sha256(repr(query.query.sql_with_params()).encode()).hexdigest()}:{version('posts')}", query)
+    digest = hashlib.sha256(repr(query.query.sql_with_params()).encode()).hexdigest()
+    return cached(f"query:{digest}:{version('posts')}", query)
 
 
 def whole_page(request, id):

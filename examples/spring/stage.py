@@ -6,20 +6,14 @@ import itertools
 import os
 import re
 import signal
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlencode
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-
-sys.path.append(str(ROOT / "cluster-tests/bystanders"))
-from nodes import Cluster, wait_for
+from pykit import ROOT, Cluster, Process, wait_for
 
 BUILD = Path(os.environ.get("TEST_SPRING_BUILD", ROOT / "target/spring/boot-4"))
-NODE_CONFIG = f"--config={HERE / 'rondache.toml'}"
+NODE_CONFIG = f"--config={ROOT / 'examples/spring/rondache.toml'}"
 # These options favour a quick start over speed.
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xms128m", "-Xmx256m"]
 JAVA += ["-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote", "-XX:CompileThresholdScaling=5"]
@@ -30,7 +24,7 @@ LOGINS = 20
 cold_products = itertools.count(1)
 
 
-class Instance(contextlib.AbstractContextManager):
+class Instance(Process):
     """One process of the shop."""
 
     def __init__(self, name, *settings, folders=("classes",)):
@@ -38,20 +32,11 @@ class Instance(contextlib.AbstractContextManager):
         self.port = None
 
         class_path = ":".join(str(BUILD / folder) for folder in [*folders, "dependency/*"])
-        with self.log.open("w") as log:
-            command = [*JAVA, "-cp", class_path, "shop.Shop", "--server.port=0", *settings]
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def __exit__(self, *_):
-        self.kill()
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
+        super().__init__(*JAVA, "-cp", class_path, "shop.Shop", "--server.port=0", *settings, log=self.log)
 
     def wait_until_ready(self):
         def has_started():
-            assert self.process.poll() is None, self.log.read_text()
+            assert self.poll() is None, self.log.read_text()
             return b"Started Shop" in self.log.read_bytes()
 
         wait_for("the shop has started", has_started, PATIENCE_S)

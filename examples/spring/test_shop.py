@@ -6,7 +6,6 @@ A JVM takes seconds to start, so all tests share these processes. The last two c
 import contextlib
 import re
 import socket
-import subprocess
 import sys
 import threading
 import time
@@ -15,9 +14,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 from stage import BUILD, NODE_CONFIG, PATIENCE_S, Instance, PageError, Visitor, count_logins, report, stampede
-
-# stage.py has put this module on the path.
-from nodes import Client, Cluster, wait_for
+from pykit import Client, Cluster, Process, wait_for
 
 # A slow machine must not make a node count as dead, end a lease, or fail a command.
 NODE_FLAGS = [NODE_CONFIG, "--threads=1", "--suspicion-timeout=4s"]
@@ -42,7 +39,7 @@ def setUpModule():
     for rule in RULES:
         assert call("SHIELD", "SET", *rule.split()) == "OK"
 
-    seeds = ",".join(f"127.0.0.1:{node.port + 1000}" for node in nodes)
+    seeds = ",".join(f"127.0.0.1:{node.redirect_port}" for node in nodes)
     modes = {
         "plain": [f"--spring.data.redis.port={start_balancer(nodes)}"],
         "cluster": ["--spring.profiles.active=cluster", f"--spring.data.redis.cluster.nodes={seeds}"],
@@ -61,12 +58,11 @@ def start_balancer(nodes):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         lines = ["global", "maxconn 100", "listen cache", f"bind fd@{listener.fileno()}", "balance first"]
         lines += ["option redispatch 1", "option httpchk GET /readyz", "timeout connect 5s", "timeout check 10s"]
-        lines += [f"server {node.port} 127.0.0.1:{node.port} check port {node.port + 2000} inter 500" for node in nodes]
+        lines += [f"server {node.port} 127.0.0.1:{node.port} check port {node.admin_port} inter 500" for node in nodes]
         config = BUILD / "haproxy.cfg"
         config.write_text("\n".join(lines) + "\n")
 
-        process = subprocess.Popen(["haproxy", "-q", "-db", "-f", config], pass_fds=[listener.fileno()])
-        cluster.callback(cluster.enter_context(process).kill)
+        cluster.enter_context(Process("haproxy", "-q", "-db", "-f", config, pass_fds=[listener.fileno()]))
         return listener.getsockname()[1]
 
 
@@ -75,7 +71,7 @@ def call(*words):
 
 
 def count_fetches():
-    stats = b"".join(Client(node.port + 1000)("INFO", "commandstats") for node in cluster.nodes)
+    stats = b"".join(Client(node.redirect_port)("INFO", "commandstats") for node in cluster.nodes)
     return sum(map(int, re.findall(rb"cmdstat_fetch:calls=(\d+)", stats)))
 
 
@@ -88,15 +84,9 @@ def wait_until_shop_works():
 
 def despite_errors(action, *arguments):
     """Reloads a page while it fails, as it can just after a change of members."""
-    results = []
-
-    def succeeds():
-        with contextlib.suppress(PageError):
-            results.append(action(*arguments))
-        return results
-
-    wait_for("a page loads", succeeds, PATIENCE_S)
-    return results[0]
+    # The list makes a false result end the wait, too.
+    [result] = wait_for("a page loads", lambda: [action(*arguments)], PATIENCE_S, despite=PageError)
+    return result
 
 
 class Origin(contextlib.ExitStack):

@@ -2,10 +2,10 @@
 
 import argparse
 import os
-import re
 import time
 from pathlib import Path
 
+from pykit import status_field, wait_for
 from races import CACHES, LEASE_S, Races
 from stack import Stack
 
@@ -42,14 +42,13 @@ def latency(stack):
 
 
 def bulk(stack, rows=5_000_000):
-    process = Path(f"/proc/{start(stack).process.pid}")
+    pid = start(stack).pid
     position = stack.sql(f"INSERT INTO items SELECT generate_series(1, {rows})", "SELECT pg_current_wal_flush_lsn()")
     began = time.monotonic()
-    while not stack.sql.has_confirmed(position):
-        time.sleep(0.5)
+    wait_for("all rows are confirmed", lambda: stack.sql.has_confirmed(position), seconds=3600, pause=0.5)
     rate = rows / (time.monotonic() - began)
-    peak_mb = int(re.search(r"VmHWM:\s*(\d+)", (process / "status").read_text())[1]) * 1024 / 1e6
-    cpu_s = sum(map(int, (process / "stat").read_text().split()[13:15])) / os.sysconf("SC_CLK_TCK")
+    peak_mb = status_field(pid, "VmHWM") * 1024 / 1e6
+    cpu_s = sum(map(int, Path(f"/proc/{pid}/stat").read_text().split()[13:15])) / os.sysconf("SC_CLK_TCK")
     print(f"{rows} rows, from commit to confirmation: {rate:.0f} a second, {peak_mb:.0f} MB, {cpu_s:.0f} s of CPU")
 
 

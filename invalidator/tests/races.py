@@ -4,12 +4,12 @@ Each row is cached in five ways at once. A quarter of the writers forget their D
 around the commit, and one load in ten takes longer than the invalidator's three passes.
 """
 
-import contextlib
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from stack import Postgres, psycopg, wait_for
+from pykit import wait_for
+from stack import Postgres, psycopg
 from tags import version
 
 CACHES = ["plain", "rule", "invalidator", "both"]
@@ -19,13 +19,10 @@ LEASE_S = 3
 
 
 def persist(server, statement):
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            return server()(statement)
-        except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
-            assert time.monotonic() < deadline, "PostgreSQL has not returned"
-            time.sleep(0.2)
+    outages = psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction
+    # The list makes a false result end the wait, too.
+    [result] = wait_for("PostgreSQL has returned", lambda: [server()(statement)], pause=0.2, despite=outages)
+    return result
 
 
 class Races:
@@ -51,12 +48,9 @@ class Races:
         self.stack.sql.control("restart", "-mfast")
 
     def slot_is_dropped(self):
-        def is_dropped():
-            with contextlib.suppress(psycopg.errors.ObjectInUse):
-                end = "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots"
-                return self.stack.sql(end, "SELECT true FROM pg_drop_replication_slot('rondache_t1')")
-
-        wait_for("the slot is dropped", is_dropped)
+        end = "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots"
+        drop = "SELECT true FROM pg_drop_replication_slot('rondache_t1')"
+        wait_for("the slot is dropped", lambda: self.stack.sql(end, drop), despite=psycopg.errors.ObjectInUse)
 
     def switchover(self):
         self.stack.sql.hand_over_to(self.standby)

@@ -3,20 +3,14 @@
 import contextlib
 import json
 import os
-import random
 import re
 import shutil
-import socket
-import subprocess
 import sys
 import tempfile
 import unittest
-import urllib.request
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-sys.path += [str(ROOT / "cluster-tests/bystanders"), str(ROOT / "examples/django")]
-from nodes import TARGET, Cluster, wait_for
+from pykit import TARGET, Cluster, Process, attempt, fetch, reserved_port, run, wait_for
 
 PROGRAM = os.environ.get("TEST_INVALIDATOR_BINARY", TARGET / "debug/rondache-invalidator")
 try:
@@ -26,17 +20,10 @@ try:
 except (ImportError, ValueError):
     assert os.environ.get("TEST_REQUIRE_CLIENTS") != "1", "required, and missing: PostgreSQL or psycopg"
     print("SKIPPED: not on this machine: PostgreSQL or psycopg", file=sys.stderr)
-    raise unittest.SkipTest("needs PostgreSQL and psycopg")
+    raise unittest.SkipTest("needs PostgreSQL and psycopg") from None
 
 # PostgreSQL refuses to run as root.
 OWNER = "postgres" if os.getuid() == 0 else None
-
-
-def free_port():
-    """Below the ports of outgoing connections, so that it stays free during a restart."""
-    while True:
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port := random.randrange(23000, 26000))):
-            return port
 
 
 def toml(value):
@@ -50,23 +37,24 @@ class Postgres:
     blank = None
 
     def __init__(self, stack, primary=None, **settings):
-        self.folder, self.port = Path(stack.enter_context(tempfile.TemporaryDirectory())), free_port()
+        self.folder, self.port = Path(stack.enter_context(tempfile.TemporaryDirectory())), stack.enter_context(reserved_port())
         self.host = f"127.0.0.1:{self.port}"
         if OWNER:
             shutil.chown(self.folder, OWNER)
         if primary:
             self.run(BIN / "pg_basebackup", "-D.", "-RN", "-cfast", "-h127.0.0.1", f"-p{primary.port}", "-Upostgres")
         elif self.blank:
-            subprocess.run(["cp", "-aT", self.blank.name, self.folder], check=True)
+            run("cp", "-aT", self.blank.name, self.folder)
         else:
             self.run(BIN / "initdb", "-D.", "-N", "-Upostgres", "-EUTF8", "--no-locale")
             rules = "host all invalidator all scram-sha-256\nhost all,replication postgres all trust\n"
             (self.folder / "pg_hba.conf").write_text(rules)
             Postgres.blank = tempfile.TemporaryDirectory()
-            subprocess.run(["cp", "-aT", self.folder, self.blank.name], check=True)
-        settings = dict(port=self.port, listen_addresses="127.0.0.1", unix_socket_directories="", fsync="off",
+            run("cp", "-aT", self.folder, self.blank.name)
+        defaults = dict(port=self.port, listen_addresses="127.0.0.1", unix_socket_directories="", fsync="off",
                         wal_level="logical", max_slot_wal_keep_size="10GB", wal_keep_size="64MB",
-                        wal_retrieve_retry_interval="200ms") | settings
+                        wal_retrieve_retry_interval="200ms")
+        settings = defaults | settings
         (self.folder / "postgresql.conf").write_text("".join(f"{name} = '{value}'\n" for name, value in settings.items()))
         self.control("start")
         stack.callback(self.control, "stop", "-mimmediate")
@@ -75,8 +63,7 @@ class Postgres:
         # The user needs this capability if the programs are in a folder that only root may enter.
         caps = "+dac_read_search"
         as_owner = ["setpriv", f"--reuid={OWNER}", f"--inh-caps={caps}", f"--ambient-caps={caps}", "--securebits=+no_setuid_fixup"]
-        ended = subprocess.run([*(as_owner if OWNER else []), *words], cwd=self.folder, capture_output=True, text=True, timeout=120)
-        assert ended.returncode == 0, ended.stderr
+        run(*(as_owner if OWNER else []), *words, cwd=self.folder, timeout=120)
 
     def control(self, *words):
         self.run(BIN / "pg_ctl", "-D.", "-llog", *words)
@@ -93,7 +80,7 @@ class Postgres:
     def psql(self, script):
         """Goes on after errors, and returns them."""
         command = [BIN / "psql", "-qX", "-h127.0.0.1", f"-p{self.port}", "-Upostgres"]
-        return subprocess.run(command, input=script, capture_output=True, text=True, timeout=60).stderr
+        return attempt(*command, input=script, timeout=60).stderr
 
     def hand_over_to(self, standby):
         """A switchover, after which this server is the standby."""
@@ -115,26 +102,21 @@ class Postgres:
         wait_for("all changes are confirmed", lambda: self.has_confirmed(position), seconds)
 
 
-class Invalidator:
+class Invalidator(Process):
     def __init__(self, stack, *words, **variables):
-        self.log = Path(stack.enter_context(tempfile.NamedTemporaryFile()).name)
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen([PROGRAM, *words], stdout=log, stderr=log, **stack.options(**variables))
-        stack.callback(self.kill)
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
+        self.log = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "log"
+        super().__init__(PROGRAM, *words, log=self.log, **stack.options(**variables))
+        stack.push(self)
 
     def says(self, words, times=1):
         has_said = lambda: self.log.read_text().count(words) >= times
         with contextlib.suppress(AssertionError):
-            wait_for(words, lambda: has_said() or self.process.poll() is not None)
+            wait_for(words, lambda: has_said() or self.poll() is not None)
         assert has_said(), f"{words!r} is missing in:\n{self.log.read_text()}"
         return self
 
     def metric(self, name):
-        page = urllib.request.urlopen(re.search(r"http://\S+", self.log.read_text())[0], timeout=30).read().decode()
+        page = fetch(re.search(r"http://\S+", self.log.read_text())[0])
         return int(re.search(rf"(?m)^rondache_invalidator_{name} (\d+)", page)[1])
 
 
@@ -150,7 +132,7 @@ class Stack(contextlib.ExitStack):
     def configure(self, tables, cache=(), **settings):
         """Each table has a list of templates, whose prefixes end at their first colon."""
         settings = dict(hosts=[self.sql.host], user="invalidator", database="postgres") | settings
-        cache = dict(nodes=[f"127.0.0.1:{node.port}" for node in self.cluster.nodes]) | dict(cache)
+        cache = dict(nodes=[node.address for node in self.cluster.nodes]) | dict(cache)
         prefix = lambda key: (key["key"] if isinstance(key, dict) else key).split(":")[0] + ":"
         text = f"postgres = {toml(settings)}\ncache = {toml(cache)}\n[tables]\n"
         text += "".join(f"{name} = {toml(dict(keys=keys, prefixes=list(map(prefix, keys))))}\n" for name, keys in tables.items())
@@ -160,7 +142,7 @@ class Stack(contextlib.ExitStack):
         return dict(cwd=self.folder, env=dict(PGPASSWORD="secret") | variables)
 
     def call(self, command, **variables):
-        return subprocess.run([PROGRAM, command], capture_output=True, text=True, timeout=60, **self.options(**variables))
+        return attempt(PROGRAM, command, timeout=60, **self.options(**variables))
 
     def mend(self):
         """Runs the statements that `check` prints."""

@@ -3,12 +3,12 @@
 import os
 import re
 import secrets
-import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from races import Races
-from stack import ROOT, Cluster, Invalidator, Postgres, Stack, wait_for
+from pykit import ROOT, Cluster, wait_for
+from stack import Invalidator, Postgres, Stack
 
 TABLES = {"users": ["user:{id}"], "comments": ["post:{post_id}:comments"]}
 
@@ -50,8 +50,8 @@ class Case(unittest.TestCase):
         for name in re.findall(r"rondache_invalidator_(\w+)", (ROOT / "deploy/monitoring/alerts.yaml").read_text()):
             invalidator.metric(name)
         self.assert_refused("stop all instances", "drop-slot")
-        invalidator.process.terminate()
-        self.assertEqual(invalidator.process.wait(60), 0)
+        invalidator.terminate()
+        self.assertEqual(invalidator.wait(60), 0)
         wait_for("the slot is dropped", lambda: self.stack.call("drop-slot").stdout == "Dropped rondache_t1.\n")
 
     def test_dry_run_prints_old_and_new_keys_of_partitions_and_toasted_values(self):
@@ -250,12 +250,13 @@ class Case(unittest.TestCase):
     def test_promoted_standby_is_followed_and_a_dead_seed_is_not_needed(self):
         standby, seed = Postgres(self.stack, self.sql, max_slot_wal_keep_size=-1), self.stack.cluster.add()[-1]
         left_behind = Postgres(self.stack, self.sql)
-        self.prepare(hosts=[standby.host, self.sql.host, left_behind.host], cache=dict(nodes=[f"127.0.0.1:{seed.port}"]))
+        self.prepare(hosts=[standby.host, self.sql.host, left_behind.host], cache=dict(nodes=[seed.address]))
         self.assertIn(f"on {standby.host} as on the primary", self.stack.call("check").stdout)
         invalidator = self.stack.start()
         self.stack.cluster.kill(seed)
         standby.control("promote")
-        invalidator.says("reading the WAL", 2).says("not a standby of").says("would fill the disk").says(f"{left_behind.host} is far behind")
+        invalidator.says("reading the WAL", 2).says("not a standby of").says("would fill the disk")
+        invalidator.says(f"{left_behind.host} is far behind")
         self.assert_deletes("user:7", standby, "DELETE FROM users")
 
     def test_problem_of_one_table_is_reported_and_stops_no_other(self):
@@ -290,7 +291,8 @@ class Case(unittest.TestCase):
         from django import db, test
 
         with db.connection.schema_editor() as editor:
-            editor.create_model(blog.Author), editor.create_model(blog.Post)
+            editor.create_model(blog.Author)
+            editor.create_model(blog.Post)
         self.sql("INSERT INTO blog_author VALUES (1, 'Ann')", "INSERT INTO blog_post (id, author_id, title, is_public) VALUES (1, 1, 'old', true)")
         self.stack.configure({}, cache=dict(db=8))
         with (self.stack.folder / "invalidator.toml").open("a") as file:
@@ -314,5 +316,5 @@ class Racing(unittest.TestCase):
         races = Races(self.enterContext(Stack()))
         for fault in races.faults:
             races.run(1700, fault)
-            wait_for(f"no value is wrong: {fault.__name__}", lambda: races.wrong("both") + races.wrong("pages") == 0 or time.sleep(0.3))
+            wait_for(f"no value is wrong: {fault.__name__}", lambda: races.wrong("both") + races.wrong("pages") == 0, pause=0.3)
             self.assertGreater(races.wrong("plain"), 100, fault.__name__)

@@ -11,7 +11,8 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from stack import Postgres, Stack, psycopg, wait_for
+from pykit import wait_for
+from stack import Postgres, Stack, psycopg
 from tags import version
 
 TABLES = "plain", "parted"
@@ -33,7 +34,7 @@ VACUUM FULL {t}
 ALTER PUBLICATION rondache DROP TABLE {t}; UPDATE {t} SET value = value + 1; ALTER PUBLICATION rondache ADD TABLE {t}
 DROP PUBLICATION rondache
 switchover
-""".strip().splitlines()
+""".strip().splitlines()  # noqa: E501, each migration has one line
 
 
 class Migrating(unittest.TestCase):

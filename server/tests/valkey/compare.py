@@ -11,16 +11,14 @@ import itertools
 import os
 import re
 import shutil
-import signal
-import socket
 import subprocess
 import sys
-import tempfile
-import time
 import tomllib
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from pykit import Process, Server, Valkey, reserved_port
 
 # Tests of SYNC, of persistence and of modules. Those of IPv6 change the address of a running server.
 TAGS = "-needs:repl -repl -needs:save -aof -modules -ipv6"
@@ -29,10 +27,9 @@ LEFT_OUT = {"aofrw", "fuzzer", "io-threads", "mptcp"}
 OPENED = ("acl", "acl-v2", "auth")
 RUN_TIMEOUT_S = 900
 SILENCE_MAX_S = 60
-START_TIMEOUT_S = 20
 RUNS_MAX = 6
 # The suite listens just below its base port. Among the ephemeral ports, a client could take that one first.
-SUITE_PORTS = itertools.cycle(range(21000, 29000, 100))
+SUITE_PORTS = itertools.cycle(range(23000, 29000, 100))
 DIFFERENCES = tomllib.loads(Path(__file__).with_name("differences.toml").read_text())
 
 
@@ -41,63 +38,40 @@ def reason_of(test):
     return next(matches, None)
 
 
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
-
-
-def server_command(name, port, has_tls):
-    command = [getattr(options, name), "--enable-debug-command", "yes"]
-    plain = free_port() if has_tls else port
-    if name == "valkey":
-        command += ["--bind", "127.0.0.1", "--port", plain, "--save", ""]
-    else:
-        command += ["--listen", f"127.0.0.1:{plain}", "--ttl-jitter", "0", "--maxmemory-policy", "noeviction"]
-        command += [f"--{kind}-listen=127.0.0.1:0" for kind in ("bus", "admin", "redirect", "replica")]
-        command += ["--threads", "1", "--whole-databases", options.whole_databases]
-    if has_tls:
-        command += ["--tls-port", port]
+def start_server(name, tls_port):
+    flags = ["--enable-debug-command", "yes"]
+    if tls_port:
+        flags += ["--tls-port", tls_port]
         for setting, file in ("cert", "server.crt"), ("key", "server.key"), ("ca-cert", "ca.crt"):
-            command += [f"--tls-{setting}-file", options.source / "tests/tls" / file]
-    return command
+            flags += [f"--tls-{setting}-file", options.source / "tests/tls" / file]
 
+    if name == "valkey":
+        return Valkey(*flags, binary=options.valkey, start_new_session=True)
 
-@contextlib.contextmanager
-def running(command, **more):
-    """Runs a process. At the end it is killed, with its children."""
-    with subprocess.Popen(list(map(str, command)), start_new_session=True, stderr=subprocess.STDOUT, **more) as process:
-        try:
-            yield process
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-
-
-def wait_for_port(port):
-    deadline = time.monotonic() + START_TIMEOUT_S
-    while time.monotonic() < deadline:
-        with contextlib.suppress(ConnectionError), socket.create_connection(("127.0.0.1", port)):
-            return
-        time.sleep(0.02)
-    sys.exit(f"no server listens on port {port}")
+    flags += ["--ttl-jitter", "0", "--maxmemory-policy", "noeviction"]
+    flags += [f"--{kind}-listen=127.0.0.1:0" for kind in ("bus", "admin", "redirect", "replica")]
+    flags += ["--threads", "1", "--whole-databases", options.whole_databases]
+    return Server(*flags, binary=options.rondache, start_new_session=True)
 
 
 def run_unit(name, unit, skipped, log):
     """Runs a unit against a new server, in a copy of the suite."""
-    with tempfile.TemporaryDirectory() as folder, log.open("w") as output:
-        shutil.copytree(options.source / "tests", f"{folder}/tests")
+    with contextlib.ExitStack() as stack:
+        tls_port = stack.enter_context(reserved_port()) if unit == "tls" else None
+        server = stack.enter_context(start_server(name, tls_port)).wait_until_ready()
+
+        shutil.copytree(options.source / "tests", server.folder / "tests")
         if unit in OPENED:
-            file = Path(folder, f"tests/unit/{unit}.tcl")
+            file = server.folder / f"tests/unit/{unit}.tcl"
             file.write_text(re.sub(r'(?m)^(start_server \{tags \{"\w+) external:skip', r"\1", file.read_text()))
-        port = free_port()
-        suite = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", port, "--baseport", next(SUITE_PORTS)]
+
+        suite = ["tclsh", "tests/test_helper.tcl", "--host", "127.0.0.1", "--port", tls_port or server.port]
+        suite += ["--baseport", next(SUITE_PORTS)]
         suite += ["--durable", "--tags", TAGS, "--timeout", SILENCE_MAX_S, "--single", f"unit/{unit}"]
         suite += ["--tls"] * (unit == "tls") + [word for test in skipped for word in ("--skiptest", test)]
         env = os.environ | {"TERM": "dumb", "VALKEY_BIN_DIR": str(options.valkey.parent)}
-        with running(server_command(name, port, unit == "tls"), cwd=folder, stdout=subprocess.DEVNULL):
-            wait_for_port(port)
-            with running(suite, cwd=folder, env=env, stdout=output) as process:
-                process.wait(RUN_TIMEOUT_S)
+        with Process(*suite, log=log, cwd=server.folder, env=env, start_new_session=True) as process:
+            process.wait(RUN_TIMEOUT_S)
 
 
 def read_log(log):
