@@ -56,7 +56,8 @@ TYPES = {
 class Node(Server):
     """A node with one worker, and a connection to it."""
 
-    tool, profile = [], None
+    tool = []
+    profile = None
 
     def __init__(self, *flags):
         # Under strace the node is a child of the process, so the whole group must be killed.
@@ -106,6 +107,7 @@ class Instructions(Node):
         (dump,) = self.folder.glob(f"callgrind.out.*.*-{threads_of(self.pid).index(self.worker()) + 1:02}")
         text = dump.read_text()
         dump.unlink()
+
         self.profile = text
         return int(re.search(r"(?m)^totals: (\d+)", text)[1])
 
@@ -119,7 +121,8 @@ class SystemCalls(Node):
 
     def take(self):
         """The worker's system calls since the last call."""
-        before, self.taken = self.taken, (self.folder / f"calls.{self.worker().name}").read_bytes().count(b"\n")
+        before = self.taken
+        self.taken = (self.folder / f"calls.{self.worker().name}").read_bytes().count(b"\n")
         return self.taken - before
 
 
@@ -127,6 +130,7 @@ class SystemCalls(Node):
 def pair(kind, *options):
     """A cluster of two nodes: the owner of the keys of GET and SET, and the other one."""
     with kind(*options) as first, kind(*options, "--join", first.address) as second:
+
         def is_settled(node):
             status = node.call("RONDACHE STATUS")
             return '"settled":true' in status and '"live_members":2' in status
@@ -146,11 +150,14 @@ class Meter:
         self.nodes = nodes
         for node in nodes:
             node.begin()
+
         # The workers' timers run for longer on a slow or busy machine, so their share is subtracted. Most of them run
         # only while there are requests. So the share is what the same requests cost more when they are spread out.
         requests = [SET.format(number) for number in range(64)]
         pairs = [[self.round(requests, 1, pause_s) for pause_s in (0, 0.015)] for _ in range(ROUNDS + 1)][1:]
-        self.timers_per_s = statistics.median((slow - fast) / (slow_s - fast_s) for (fast, fast_s), (slow, slow_s) in pairs)
+        self.timers_per_s = statistics.median(
+            (slow - fast) / (slow_s - fast_s) for (fast, fast_s), (slow, slow_s) in pairs
+        )
 
     def round(self, requests, depth, pause_s=0):
         """Sends the requests in pipelines of `depth`. Returns the count and the seconds."""
@@ -159,16 +166,19 @@ class Meter:
             self.nodes[0].call(*requests[first : first + depth])
             time.sleep(pause_s)
         took_s = time.monotonic() - began
+
         return sum(node.take() for node in self.nodes), took_s
 
     def row(self, name, request, depth):
         requests = [request.format(number) for number in range(KEYS)] * (4 if depth > 1 else 1)
         rounds = [self.round(requests, depth) for _ in range(ROUNDS)]
         count = statistics.median(count - took_s * self.timers_per_s for count, took_s in rounds)
+
         for number, node in enumerate(self.nodes):
             if ARGS.profiles and node.profile:
                 ARGS.profiles.mkdir(parents=True, exist_ok=True)
                 (ARGS.profiles / f"{name}.{number}").write_text(node.profile)
+
         return name, count / len(requests)
 
     def set_and_get(self, prefix=""):
@@ -183,10 +193,12 @@ def of_requests(kind, features=()):
         for name, preparation, request in features:
             node.call("PING", *preparation)
             yield meter.row(f"{name}, pipelined", request, DEPTH)
+
     # The tools slow a node down so much that the other might take it for dead.
     patient = ["--suspicion-timeout", "60s", "--request-deadline", "60s"]
     with pair(kind, *patient, "--replicas", "0") as (owner, entry):
         yield from Meter(entry, owner).set_and_get("forwarded ")
+
     # Without `write-acks` the number of effects in a frame would depend on the machine's speed.
     with pair(kind, *patient, "--write-acks", "1") as nodes:
         yield from Meter(*nodes).set_and_get("replicated ")
@@ -198,16 +210,24 @@ def of_keys():
             # Some threads allocate for their start after the node is ready, and nothing shows when they are done.
             time.sleep(0.5)
             before = node.used_memory()
+
             for first in range(0, STORED_KEYS, 100):
                 node.call(*(request.format(number) for number in range(first, first + 100)))
             yield name, (node.used_memory() - before) / STORED_KEYS
 
 
 def wake_ups(node):
-    total = lambda: sum(status_field(thread.name, "voluntary_ctxt_switches") for thread in threads_of(node.pid))
-    ticks = lambda: sum(map(int, Path(f"/proc/{node.pid}/stat").read_text().rsplit(")")[-1].split()[11:13]))
-    before, ticks_before, began = total(), ticks(), time.monotonic()
+    def total():
+        return sum(status_field(thread.name, "voluntary_ctxt_switches") for thread in threads_of(node.pid))
+
+    def ticks():
+        return sum(map(int, Path(f"/proc/{node.pid}/stat").read_text().rsplit(")")[-1].split()[11:13]))
+
+    before = total()
+    ticks_before = ticks()
+    began = time.monotonic()
     time.sleep(IDLE_S)
+
     # A thread that never sleeps has no wake-ups.
     assert ticks() - ticks_before < 0.2 * IDLE_S * os.sysconf("SC_CLK_TCK"), "an idle node uses a fifth of a core"
     return (total() - before) / (time.monotonic() - began)
@@ -218,6 +238,7 @@ def of_wake_ups():
         time.sleep(UNTIL_IDLE_S)
         # A slow machine only adds wake-ups, up to two thirds in one period. A further timer would show in every period.
         yield "single node", min(wake_ups(node) for _ in range(6))
+
     with pair(Node) as nodes:
         time.sleep(UNTIL_IDLE_S)
         yield "one of two members", statistics.mean(map(wake_ups, nodes))
@@ -228,6 +249,7 @@ def of_idle_memory():
     with contextlib.ExitStack() as stack:
         nodes = [stack.enter_context(Node()) for _ in range(9)]
         time.sleep(IDLE_S)
+
         yield "used_memory", statistics.median(node.used_memory() for node in nodes) / 1024
         yield "resident, without the binary", statistics.median(status_field(node.pid, "RssAnon") for node in nodes)
 
@@ -245,17 +267,23 @@ def check(section):
     """Prints a section's counts, and yields the names of those that exceed their budgets."""
     text = TABLE.read_text()
     budgets = tomllib.loads(text)[section]
-    margin, rows = budgets.pop("margin-percent"), ""
+    margin = budgets.pop("margin-percent")
+    rows = ""
     print(f"\n{section:40}{'count':>10}{'budget':>10}  + {margin} %")
+
     for name, count in SECTIONS[section]():
-        count, budget = float(f"{count:.3g}") if count < 100 else round(count), budgets.pop(name, None)
+        count = float(f"{count:.3g}") if count < 100 else round(count)
+        budget = budgets.pop(name, None)
         assert count > 0 and (ARGS.update or count > (budget or 0) / 2), f"{name}: {count} is too good to be true"
+
         percent = 100 * (count / budget - 1) if budget else float("inf")
         verdict = "EXCEEDED" if percent > margin else "lower it by --update" if percent < -margin else ""
         print(f"  {name:38}{count:10}{budget or 0:10}{percent:+7.1f} %  {verdict}", flush=True)
+
         rows += f'"{name}" = {count}\n'
         if percent > margin and not ARGS.update:
             yield f"{section}: {name}"
+
     if ARGS.update:
         TABLE.write_text(re.sub(rf'(\[{section}\]\n.*\n)(".*\n)*', lambda old: old[1] + rows, text))
     else:
@@ -268,9 +296,11 @@ parser.add_argument("--only", choices=SECTIONS, help="only this section of the t
 parser.add_argument("--update", action="store_true", help="write the counts into the table")
 parser.add_argument("--profiles", type=Path, metavar="FOLDER", help="keep the profiles there, for callgrind_annotate")
 ARGS = parser.parse_args()
+
 # Beside busy programs the requests are spread over more time, and more of each count is the estimate for the timers.
 with contextlib.suppress(PermissionError):
     os.nice(-20)
+
 if platform.machine() != "x86_64":
     print("SKIPPED: the budgets are those of x86-64", file=sys.stderr)
 elif exceeded := [name for section in SECTIONS if ARGS.only in (None, section) for name in check(section)]:

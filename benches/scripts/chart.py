@@ -1,4 +1,5 @@
 """Draws the documents' charts as SVG. Each function returns shapes, and `save` writes them to a file."""
+
 import html
 import math
 
@@ -18,7 +19,9 @@ BAR_STEP = 26
 
 
 def text(x, y, words, anchor="middle", weight="normal"):
-    return f'<text x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}" font-weight="{weight}">{html.escape(str(words))}</text>'
+    return (
+        f'<text x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}" font-weight="{weight}">{html.escape(str(words))}</text>'
+    )
 
 
 def line(points, colour, width):
@@ -65,11 +68,16 @@ def curves(title, x_label, series, colours=COLOURS):
     for y in y_ticks:
         shapes += [line([place(0, y), place(x_ticks[-1], y)], BORDER, 1), text(62, place(0, y)[1] + 5, f"{y:,}", "end")]
 
-    return shapes + [line([place(*point) for point in points], colour, 2) for points, colour in zip(series.values(), colours)]
+    return shapes + [
+        line([place(*point) for point in points], colour, 2) for points, colour in zip(series.values(), colours)
+    ]
 
 
 def bars(x, y, width, figures, form, largest=None):
-    """A bar for each name in `figures`, downwards from `y`. The `largest` figure has `width`. `form` formats a figure."""
+    """A bar for each name in `figures`, downwards from `y`.
+
+    The `largest` figure has `width`. `form` formats a figure.
+    """
     shapes = []
     for name, figure in figures.items():
         end = x + width * figure / (largest or max(figures.values()) or 1)

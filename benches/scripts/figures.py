@@ -5,6 +5,7 @@ Build first: cargo build --profile dist --workspace. The page has three parts, e
 cache-aside needs root, for a CPU quota. A measurement that fails is named on the page and at the end, and the others go
 on. With --quick or --only, the page and the chart go to target/figures instead of docs. The full reports always do.
 """
+
 import argparse
 import collections
 import functools
@@ -57,7 +58,14 @@ HEADS = {
         "throughput": ["requests a second", *REDIS_LIKE, "ratio"],
         "latency": ["median / p99, µs", *REDIS_LIKE],
         "hits": ["trace", "`maxmemory`, MiB", "Rondache", "Valkey `allkeys-lru`", "Valkey `allkeys-lfu`"],
-        "faults": ["event", "slowest command, ms", "errors", "wrong reads", "older keys lost", "acknowledged changes lost"],
+        "faults": [
+            "event",
+            "slowest command, ms",
+            "errors",
+            "wrong reads",
+            "older keys lost",
+            "acknowledged changes lost",
+        ],
         "changes": ["event", "duration, s", "p99 before, ms", "p99 meanwhile, ms", "errors", "keys lost"],
     },
 }
@@ -69,11 +77,17 @@ def arguments():
     built = ["rondache", "rondache-bench", "measure"]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--part", action="append", choices=HEADS, help="rewrite only this part; may be repeated")
-    parser.add_argument("--profile", default="dist", help="the profile of the build, which the page names; default: dist")
+    parser.add_argument(
+        "--profile", default="dist", help="the profile of the build, which the page names; default: dist"
+    )
     for name in *built, "valkey-server", "redis-server", "nutcracker":
-        parser.add_argument(f"--{name}", metavar="PATH", help="default: in target/PROFILE" if name in built else "default: on PATH")
+        parser.add_argument(
+            f"--{name}", metavar="PATH", help="default: in target/PROFILE" if name in built else "default: on PATH"
+        )
     parser.add_argument("--traces", metavar="FOLDER", help="traces of Caffeine's simulator, for the hit ratios")
-    parser.add_argument("--quick", action="store_true", help="one small round, to try the command: its figures mean nothing")
+    parser.add_argument(
+        "--quick", action="store_true", help="one small round, to try the command: its figures mean nothing"
+    )
     parser.add_argument("--only", default="", metavar="TEXT", help="only the measurements whose title contains this")
 
     args = parser.parse_args()
@@ -93,6 +107,7 @@ def output(*command):
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
         with Process(*command, cwd=folder, env=environment, start_new_session=True, **pipes) as process:
             text, errors = process.communicate(timeout=TOOL_TIMEOUT_S)
+
     if process.returncode:
         raise RuntimeError(f"{' '.join(map(str, command))} ended with {process.returncode}:\n{text}{errors}")
     return text
@@ -141,7 +156,16 @@ def packages_file():
 
 
 def cache_aside(table, seconds, *options):
-    tables = bench_tables("cache-aside", "--values", packages_file(), "--seconds", 1 if ARGS.quick else seconds, "--rounds", rounds(2), *options)
+    tables = bench_tables(
+        "cache-aside",
+        "--values",
+        packages_file(),
+        "--seconds",
+        1 if ARGS.quick else seconds,
+        "--rounds",
+        rounds(2),
+        *options,
+    )
 
     for medians in tables["medians"]:
         server = medians["server"]
@@ -166,9 +190,15 @@ def compare(cells, size, keys, requests, connections=CONNECTIONS):
     peers = ["--server", f"redis={ARGS.redis_server}"]
     data = ["--value-size", size, "--keys", scaled(keys), "--requests", scaled(requests), "--connections", connections]
     rows = bench("compare", *peers, *data, "--cells", cells, "--rounds", rounds(5))
+
     for cell in cells.split(","):
-        found = [next(row for row in rows if (row["cell"], row["server"]) == (cell, name.lower())) for name in REDIS_LIKE]
-        column = lambda name: [float(row[name]) for row in found]
+        found = [
+            next(row for row in rows if (row["cell"], row["server"]) == (cell, name.lower())) for name in REDIS_LIKE
+        ]
+
+        def column(name):
+            return [float(row[name]) for row in found]
+
         command, depth = cell.split(":")
         if command in ("get", "set"):
             title = label(command.upper(), size, int(depth))
@@ -177,12 +207,16 @@ def compare(cells, size, keys, requests, connections=CONNECTIONS):
             title = f"{names.get(command, command.upper())}, {depth} deep"
         if connections != CONNECTIONS:
             title += ", one connection" if connections == 1 else f", {connections} connections"
+
         times = column("CPU ns/request")
         spread = max((most - least) / each for most, least, each in zip(column("CPU max"), column("CPU min"), times))
         yield "commands", [title, *with_ratio([each / 1000 for each in times]), f"{spread * 100:.0f} %"]
         yield "throughput", [title, *with_ratio(column("requests/s"), max)]
         if depth == "1":
-            yield "latency", [title, *(f"{p50:,.0f} / {p99:,.0f}" for p50, p99 in zip(column("p50 µs"), column("p99 µs")))]
+            yield (
+                "latency",
+                [title, *(f"{p50:,.0f} / {p99:,.0f}" for p50, p99 in zip(column("p50 µs"), column("p99 µs")))],
+            )
 
 
 def hits():
@@ -190,7 +224,14 @@ def hits():
     rows = bench("hitratio", "--traces", os.path.abspath(ARGS.traces), "--shares", 10, "--window", 64, *only)
     for trace, limit in {row["trace"]: row["maxmemory MiB"] for row in rows}.items():
         by_policy = {row["policy"]: row["hit %"] for row in rows if row["trace"] == trace}
-        yield "hits", [trace.split(".")[0], limit, *(f"{by_policy[policy]:.2f} %" for policy in ("default", "allkeys-lru", "allkeys-lfu"))]
+        yield (
+            "hits",
+            [
+                trace.split(".")[0],
+                limit,
+                *(f"{by_policy[policy]:.2f} %" for policy in ("default", "allkeys-lru", "allkeys-lfu")),
+            ],
+        )
 
 
 def milliseconds(pattern, report):
@@ -214,7 +255,10 @@ def fault(title, *scenario):
 def change(title, scenario):
     report = output(ARGS.measure, scenario, "--keys", scaled(100_000), "--rate", scaled(10_000))
     p99 = [milliseconds(f"^{window} .* p99", report) for window in ("before", "during")]
-    yield "changes", [title, milliseconds("^took", report) / 1000, *p99, total(", errors", report), total("^keys lost", report)]
+    yield (
+        "changes",
+        [title, milliseconds("^took", report) / 1000, *p99, total(", errors", report), total("^keys lost", report)],
+    )
 
 
 def plan(part):
@@ -227,7 +271,9 @@ def plan(part):
             "an empty node fills": cache_aside("filling", 50, "--maxmemory", "256mb", *flood, *plain),
             "a full node with a quota": cache_aside("quota", 15, *full, "--cpu-quota", 0.5),
             "a full node without a quota": cache_aside("full", 15, *full, "--rate", 10_000),
-            "three full nodes": cache_aside("cluster", 15, *full, "--nodes", 3, "--maxmemory", "48mb", "--twemproxy", ARGS.nutcracker),
+            "three full nodes": cache_aside(
+                "cluster", 15, *full, "--nodes", 3, "--maxmemory", "48mb", "--twemproxy", ARGS.nutcracker
+            ),
         }
 
     if part == "memory":
@@ -274,6 +320,7 @@ def describe_run(part):
     machine = f"{len(os.sched_getaffinity(0))} cores of {processor[1] if processor else platform.machine()}"
     memory_gib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     kernel = re.match(r"\d+\.\d+", platform.release())[0]
+
     return (
         f"- Servers: {', '.join(versions)}.\n"
         f"- Machine: {machine}, {memory_gib:.0f} GiB, Linux {kernel}.\n"
@@ -291,11 +338,18 @@ def shown(cell):
 
 def markdown(head, rows):
     lines = ["| " + " | ".join(map(shown, row)) + " |" for row in [head, *rows]]
-    return "\n".join([lines[0], "|---" + "|--:" * (len(head) - 1) + "|", *lines[1:]]) if rows else "Not measured in this run."
+    return (
+        "\n".join([lines[0], "|---" + "|--:" * (len(head) - 1) + "|", *lines[1:]])
+        if rows
+        else "Not measured in this run."
+    )
 
 
 def draw(path, rows):
-    shapes = [chart.text(130, 28, "Database queries a second", "start", "bold"), chart.text(550, 28, "p99 of a GET", "start", "bold")]
+    shapes = [
+        chart.text(130, 28, "Database queries a second", "start", "bold"),
+        chart.text(550, 28, "p99 of a GET", "start", "bold"),
+    ]
     y = 64
 
     for table, title in CACHE_ASIDE_TITLES.items():
@@ -315,7 +369,12 @@ def publish(folder, part, run, tables, missing):
 
     page = (folder / "benchmarks.md").read_text()
     for name, block in blocks.items():
-        page, found = re.subn(f"(<!-- {name} -->\n).*?(<!-- end -->)", lambda marks: f"{marks[1]}\n{block}\n\n{marks[2]}", page, flags=re.S)
+        page, found = re.subn(
+            f"(<!-- {name} -->\n).*?(<!-- end -->)",
+            lambda marks: f"{marks[1]}\n{block}\n\n{marks[2]}",
+            page,
+            flags=re.S,
+        )
         assert found == 1, f"docs/benchmarks.md needs one marker <!-- {name} -->"
     (folder / "benchmarks.md").write_text(page)
 

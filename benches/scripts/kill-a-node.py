@@ -40,7 +40,10 @@ class Visitor(threading.Thread):
     def __init__(self, node):
         super().__init__(daemon=True)
         self.client = node.client()
-        self.replies, self.errors, self.slowest_s, self.is_over = 0, 0, 0.0, False
+        self.replies = 0
+        self.errors = 0
+        self.slowest_s = 0.0
+        self.is_over = False
 
     def run(self):
         number = 0

@@ -7,6 +7,7 @@
 The first grows a cluster to ten nodes. The second takes eleven minutes. The third takes three, and only prints figures.
 `shield` passes its arguments to `rondache-bench shield`, which must lie beside RONDACHE.
 """
+
 import binascii
 import bisect
 import collections
@@ -23,13 +24,15 @@ import sys
 import time
 
 import chart
-from pykit import ROOT, Client, Cluster
 from chart import COLOURS, line, text
+from pykit import ROOT, Client, Cluster
 
 DOCS = ROOT / "docs"
 KEYS = [b"page:%d" % number for number in range(100_000)]
 SLOTS = 16384
-TTL_S, WATCH_S, STEP_S = 300, 660, 5
+TTL_S = 300
+WATCH_S = 660
+STEP_S = 5
 # For curves: grey without jitter, and colours with it.
 SHADES = [chart.GREY, COLOURS[0], COLOURS[1]]
 cleanup = contextlib.ExitStack()
@@ -56,7 +59,9 @@ def draw_ring(x, title, slots):
         for node, run in itertools.groupby(range(SLOTS), lambda slot: slots[slot][role]):
             run = list(run)
             angles = [math.tau * slot / SLOTS for slot in [*run[::100], run[-1] + 1]]
-            shapes.append(line([(x + radius * math.sin(a), 183 - radius * math.cos(a)) for a in angles], COLOURS[node], width))
+            shapes.append(
+                line([(x + radius * math.sin(a), 183 - radius * math.cos(a)) for a in angles], COLOURS[node], width)
+            )
     return shapes
 
 
@@ -69,7 +74,8 @@ def join_plain_ring(points_per_node, count):
 
 def judge(before, after):
     """Returns the keys of the fullest node, and those with a new owner, in percent of all keys."""
-    fullest, moved = max(collections.Counter(after).values()), sum(old != new for old, new in zip(before, after))
+    fullest = max(collections.Counter(after).values())
+    moved = sum(old != new for old, new in zip(before, after))
     return 100 * fullest / len(after), 100 * moved / len(after)
 
 
@@ -81,10 +87,16 @@ def placement():
     for _ in range(size):
         ports = [node.port for node in cluster.add()]
         ranges = Client(cluster.nodes[0].redirect_port, strict=True)("CLUSTER", "SLOTS")
+
         # The ports of one node differ by thousands.
-        numbers = lambda holders: [[port % 1000 for port in ports].index(holder[1] % 1000) for holder in holders]
-        tables.append({slot: numbers(holders) for first, last, *holders in ranges for slot in range(int(first), int(last) + 1)})
+        def numbers(holders):
+            return [[port % 1000 for port in ports].index(holder[1] % 1000) for holder in holders]
+
+        tables.append(
+            {slot: numbers(holders) for first, last, *holders in ranges for slot in range(int(first), int(last) + 1)}
+        )
     cleanup.close()
+
     rings = draw_ring(230, "Three nodes", tables[2]) + draw_ring(630, "Node D has joined", tables[3])
     chart.save(DOCS / "ring.svg", rings + chart.legend(f"node {name}" for name in "ABCD"))
 
@@ -112,44 +124,63 @@ def store(client, keys, ttl_s=TTL_S):
 
 def count_misses(port):
     """Fills a node, reads 10,000 random keys a second, and stores the missing ones. Returns the misses of each step."""
-    client, began = Client(port, strict=True), time.monotonic()
+    client = Client(port, strict=True)
+    began = time.monotonic()
     store(client, KEYS)
     print(f"filled in {time.monotonic() - began:.1f} s", flush=True)
-    misses, reads = [0] * (WATCH_S // STEP_S), 0
+
+    misses = [0] * (WATCH_S // STEP_S)
+    reads = 0
     while (now_s := time.monotonic() - began) < WATCH_S:
         # An inline command may have 64 KB.
         missed = [key for _ in range(2) for key in missing(client, random.choices(KEYS, k=5000))]
         misses[int(now_s / STEP_S)] += len(missed)
         reads += 10_000
         store(client, missed)
+
         # A busy machine skips reads. Catching up would draw peaks that no TTL has caused.
         time.sleep(max(0, began + int(now_s) + 1 - time.monotonic()))
+
     print(f"{reads // WATCH_S:,} reads a second", flush=True)
     return misses
 
 
 def avalanche():
     percents = {"no jitter": 0, "10 % jitter": 10, "50 % jitter": 50}
-    ports = [new_cluster(f"--ttl-jitter={percent}", "--ttl-jitter-keys=all").add()[0].port for percent in percents.values()]
+    ports = [
+        new_cluster(f"--ttl-jitter={percent}", "--ttl-jitter-keys=all").add()[0].port for percent in percents.values()
+    ]
     with concurrent.futures.ProcessPoolExecutor(len(ports)) as pool:
         runs = dict(zip(percents, pool.map(count_misses, ports)))
+
     for label, misses in runs.items():
         print(f"{label}: {max(misses) // STEP_S:,} queries a second in the worst {STEP_S} s, {sum(misses):,} in all")
+
     title = f"Queries a second at the database: {len(KEYS):,} keys with a TTL of {TTL_S} s, under ttl-jitter-keys all"
     series = [[((at + 0.5) * STEP_S, count / STEP_S) for at, count in enumerate(misses)] for misses in runs.values()]
-    chart.save(DOCS / "avalanche.svg", chart.curves(title, "seconds since the keys were written", dict(zip(runs, series)), SHADES))
+    chart.save(
+        DOCS / "avalanche.svg",
+        chart.curves(title, "seconds since the keys were written", dict(zip(runs, series)), SHADES),
+    )
 
 
 def watch_forecast(port, prefix, follows):
-    """Fills keys with a TTL of 90 s, and reads 7,000 a second. Prints the forecast, and the worst second of each TTL."""
-    client, keys = Client(port, strict=True), [b"%b%d" % (prefix.encode(), number) for number in range(len(KEYS))]
+    """Fills keys with a TTL of 90 s, and reads 7,000 a second.
+
+    Prints the forecast, and the worst second of each TTL.
+    """
+    client = Client(port, strict=True)
+    keys = [b"%b%d" % (prefix.encode(), number) for number in range(len(KEYS))]
     store(client, keys, 90)
+
     for turn in range(2):
-        misses, began = collections.Counter(), time.monotonic()
+        misses = collections.Counter()
+        began = time.monotonic()
         for step in range(50 * 98):
             missed = missing(client, random.choices(keys, k=140))
             misses[time.strftime("%X", time.gmtime())] += len(missed)
             store(client, missed, 90)
+
             if (turn, step) == (0, 50 * 10):
                 avalanches = json.loads(client("RONDACHE", "ADVISE"))["forecast"]["avalanches"]
                 for advice in next(it for it in avalanches if it["prefix"] == prefix)["advice"][: 3 if follows else 1]:
@@ -166,7 +197,9 @@ def forecast():
 
 def shield(scenario, *options):
     bench = pathlib.Path(RONDACHE).with_name("rondache-bench")
-    report = subprocess.check_output([bench, "shield", scenario, "--rondache", RONDACHE, "--curves", "--format=json", *options])
+    report = subprocess.check_output(
+        [bench, "shield", scenario, "--rondache", RONDACHE, "--curves", "--format=json", *options]
+    )
 
     # The title of the curves is that of the figures, followed by the conditions.
     (title, figures), (long_title, points) = sorted(json.loads(report).items())
@@ -183,4 +216,6 @@ def shield(scenario, *options):
 if __name__ == "__main__":
     RONDACHE = sys.argv[1]
     with cleanup:
-        {"placement": placement, "avalanche": avalanche, "forecast": forecast, "shield": shield}[sys.argv[2]](*sys.argv[3:])
+        {"placement": placement, "avalanche": avalanche, "forecast": forecast, "shield": shield}[sys.argv[2]](
+            *sys.argv[3:]
+        )

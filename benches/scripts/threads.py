@@ -20,11 +20,17 @@ from pathlib import Path
 import chart
 from pykit import Cluster, cpu_seconds, node_binary, request
 
-KEYS, ROUND_REQUESTS, VALUE = 1 << 20, 1 << 17, b"v" * 64
+KEYS = 1 << 20
+ROUND_REQUESTS = 1 << 17
+VALUE = b"v" * 64
 REQUESTS = {"GET": request("GET", "#" * 16), "SET": request("SET", "#" * 16, VALUE)}
 # The limit, the number of nodes, and the title, command and number of keys of each load.
 CASES = [
-    ("1gb", 1, [("GET", "GET", KEYS), ("SET", "SET", KEYS), ("GET of one key", "GET", 1), ("SET of one key", "SET", 1)]),
+    (
+        "1gb",
+        1,
+        [("GET", "GET", KEYS), ("SET", "SET", KEYS), ("GET of one key", "GET", 1), ("SET of one key", "SET", 1)],
+    ),
     ("32mb", 1, [("SET at the limit", "SET", KEYS)]),
     ("1gb", 2, [("SET with a replica", "SET", KEYS)]),
 ]
@@ -40,7 +46,9 @@ class Requests:
     """A file with one request for each key."""
 
     def __init__(self, stack, command, keys):
-        self.file, self.count, self.size = stack.enter_context(tempfile.TemporaryFile()), len(keys), len(REQUESTS[command])
+        self.file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115, the stack closes it
+        self.count = len(keys)
+        self.size = len(REQUESTS[command])
         self.file.writelines(map(REQUESTS[command].replace(b"#" * 16, b"key:%012d").__mod__, keys))
         self.file.flush()
 
@@ -48,6 +56,7 @@ class Requests:
         """Sends so many, from a random place. Returns when the node has executed them."""
         at = random.randint(0, self.count - count) * self.size
         end = at + count * self.size
+
         client.socket.settimeout(None)
         client.socket.sendall(request("CLIENT", "REPLY", "OFF"))
         while at < end:
@@ -60,8 +69,12 @@ class Target:
 
     def __init__(self, stack, limit, count, workers, clusters):
         flags = ["--maxmemory", limit, "--threads", workers]
-        self.clusters = [stack.enter_context(Cluster(*flags, binary=options.program)).add(count) for _ in range(clusters)]
-        self.clients, self.loads = [], []
+        self.clusters = [
+            stack.enter_context(Cluster(*flags, binary=options.program)).add(count) for _ in range(clusters)
+        ]
+
+        self.clients = []
+        self.loads = []
         for node, *_ in self.clusters:
             keys = own_keys(node) if count > 1 else list(range(KEYS))
             Requests(stack, "SET", keys).send(node.client(), len(keys))
@@ -80,9 +93,11 @@ class Target:
     def round(self):
         """Returns the requests a second, and the first nodes' CPU time for each in ns."""
         with concurrent.futures.ThreadPoolExecutor(len(self.loads)) as pool:
-            cpu_ns, began = self.cpu_ns(), time.monotonic()
+            cpu_ns = self.cpu_ns()
+            began = time.monotonic()
             sent = ROUND_REQUESTS * len(list(pool.map(lambda load: Requests.send(*load, ROUND_REQUESTS), self.loads)))
             figures = sent / (time.monotonic() - began), (self.cpu_ns() - cpu_ns) / sent
+
         assert not any(b"errorstat_" in client("INFO", "errorstats") for _, client in self.loads)
         return figures
 
@@ -94,13 +109,18 @@ def measure(workers, rounds):
         with contextlib.ExitStack() as stack:
             targets = {each: Target(stack, limit, count, each, 1) for each in workers}
             targets["2 separate nodes"] = Target(stack, limit, count, 1, 2)
+
             for title, command, keys in loads:
                 for target in targets.values():
                     target.prepare(stack, command, keys == 1)
+
                 samples = [[target.round() for target in targets.values()] for _ in range(rounds)]
                 medians = [list(map(statistics.median, zip(*each))) for each in zip(*samples)]
                 for each, (rate, cpu_ns) in zip(targets, medians):
-                    print(f"| {title} | {each} | {round(rate, -3):,.0f} | {rate / medians[0][0]:.2f} | {cpu_ns:.0f} |", flush=True)
+                    print(
+                        f"| {title} | {each} | {round(rate, -3):,.0f} | {rate / medians[0][0]:.2f} | {cpu_ns:.0f} |",
+                        flush=True,
+                    )
                 yield title, [rate for rate, _ in medians[:-1]]
 
 

@@ -4,6 +4,7 @@ As a program it prints one kind, with a value on each line: python3 benches/scri
 
 Needs apt (with its package lists), npm and rustup's documentation. Downloads are kept in target/values.
 """
+
 import json
 import pathlib
 import subprocess
@@ -28,7 +29,10 @@ def compact(record):
 def packages():
     """Debian's package records, as JSON."""
     records = run("apt-cache", "dumpavail").decode().strip().split("\n\n")
-    fields = lambda record: (line.split(": ", 1) for line in record.replace("\n ", " ").split("\n") if ": " in line)
+
+    def fields(record):
+        return (line.split(": ", 1) for line in record.replace("\n ", " ").split("\n") if ": " in line)
+
     return [compact(dict(fields(record))) for record in records]
 
 

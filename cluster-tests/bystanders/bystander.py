@@ -1,4 +1,4 @@
-"""A client that measures what large and slow clients do to others, and values for those."""
+"""The bystander, which measures how long other clients make it wait, and a value that compresses well."""
 
 import json
 import multiprocessing
@@ -33,11 +33,16 @@ class Bystander:
 
     @staticmethod
     def run(node, db, prefix, pipe):
-        client, longest, errors = node.client(db), 0, set()
+        client = node.client(db)
+        longest = 0
+        errors = set()
         pipe.send("ready")
+
         while not pipe.poll(0.001):
-            key, began = f"{prefix}:{random.randrange(100)}", time.monotonic()
+            key = f"{prefix}:{random.randrange(100)}"
+            began = time.monotonic()
             replies = client.all([("SET", key, "value"), ("GET", key)])
             longest = max(longest, time.monotonic() - began)
             errors.update(str(reply) for reply in replies if isinstance(reply, Refusal))
+
         pipe.send((longest * 1000, errors))

@@ -1,8 +1,9 @@
-"""Whatever a client can make large or slow runs beside a bystander, who must see no error, no lost key and no long wait.
+"""Whatever a client can make large or slow runs beside a bystander, who must see no error, lost key or long wait.
 
     cargo build --release && python3 -W ignore -m unittest discover -v cluster-tests/bystanders
 
-Waits and peaks mean little in an unoptimised build, so these tests need a `release` build, and the machine to themselves.
+Waits and peaks mean little in an unoptimised build, so these tests need a `release` build, and the machine
+to themselves.
 """
 
 import contextlib
@@ -69,6 +70,7 @@ class Case(unittest.TestCase):
         before = self.evicted()
         with Bystander(node, **options) as bystander:
             yield
+
         print(f"[{bystander.longest_ms:.0f} ms] ", end="", file=sys.stderr)
         self.assertEqual(bystander.errors, set())
         self.assertLess(bystander.longest_ms, WAIT_MS_MAX)
@@ -93,6 +95,7 @@ class Case(unittest.TestCase):
             (cgroup := parent / f"rondache-test-{random.getrandbits(32)}").mkdir()
         except OSError as error:
             self.skipTest(f"SKIPPED: needs a cgroup with a {controller} limit: {error}")
+
         self.cluster.callback(cgroup.rmdir)
         return cgroup
 
@@ -118,14 +121,18 @@ class BackgroundWork(Case):
                 client("TOUCH", *used)
             keys = [f"large:{batch}:{at}" for at in range(20)]
             self.assertEqual(refusals(client.all(command for key in keys for command in write(key, value))), set())
-            self.assertLessEqual(set(client.all(("STRLEN", key) for key in keys)), {len(value), 0}, "a write has run twice")
+            self.assertLessEqual(
+                set(client.all(("STRLEN", key) for key in keys)), {len(value), 0}, "a write has run twice"
+            )
 
     def test_no_client_waits_for_the_compactor_outside_a_container(self):
         (node,) = self.start(1, "--maxmemory 64mb --threads 1")
         self.grow_values(node.client(), 60, lambda key, value: [("SET", key, value)])
 
         # The node ends below its limit, and then tolerates these gaps: see `Heap::is_sparse`. They peak above 30 MiB.
-        wait_for("the gaps are closed", lambda: node.info("allocator_frag_bytes") <= 6 * MIB + node.info("used_memory") / 8)
+        wait_for(
+            "the gaps are closed", lambda: node.info("allocator_frag_bytes") <= 6 * MIB + node.info("used_memory") / 8
+        )
         self.assertGreater(node.info("active_defrag_hits"), 0)
         self.assertEqual(node.info("wait_memory_limit_milliseconds"), 0)
 
@@ -135,6 +142,7 @@ class BackgroundWork(Case):
             lambda key, value: [["MULTI"], ("APPEND", key, value), ["EXEC"]],
             lambda key, value: [("EVAL", "return redis.call('APPEND', KEYS[1], ARGV[1])", 1, key, value)],
         ]
+
         # With a core of its own the compactor can keep up, and then no write has to wait.
         on_one_core = ["taskset", "--cpu-list", str(min(os.sched_getaffinity(0)))]
         (owner,) = self.start(1, "--maxmemory 64mb --replicas 0", launcher=lambda: [*self.container(100), *on_one_core])
@@ -175,11 +183,20 @@ class BackgroundWork(Case):
         (node,) = self.cluster.add(launcher=lambda: launcher_in(cgroup))
         client = node.client()
         client.fill("user", range(70), record)
-        set_quota = lambda cores: set_limit(cgroup, ["cpu.max", "cpu.cfs_quota_us"], int(cores * 100_000))
-        periods = lambda: [int(count) for count in re.findall(r"nr_(?:periods|throttled) (\d+)", (cgroup / "cpu.stat").read_text())]
+
+        def set_quota(cores):
+            return set_limit(cgroup, ["cpu.max", "cpu.cfs_quota_us"], int(cores * 100_000))
+
+        def periods():
+            return [
+                int(count) for count in re.findall(r"nr_(?:periods|throttled) (\d+)", (cgroup / "cpu.stat").read_text())
+            ]
 
         set_quota(0.5)
-        compute = lambda: client("EVAL", "local start = os.clock() while os.clock() < start + 0.1 do end", 0)
+
+        def compute():
+            return client("EVAL", "local start = os.clock() while os.clock() < start + 0.1 do end", 0)
+
         wait_for("doctor reports it", lambda: compute() or "throttles this node" in node.doctor())
 
         before = periods()
@@ -197,6 +214,7 @@ class Memory(Case):
             node = self.start(count, "--maxmemory 64mb")[0]
             client = node.client()
             client.fill("key", range(20), kilobyte)
+
             with self.harmless(node):
                 for write in [
                     ("SET", "large", bytes(70 * MIB)),
@@ -208,8 +226,10 @@ class Memory(Case):
                     ("BITFIELD", "large", "SET", "u8", 2**31, 1),
                 ]:
                     self.assertRegex(" ".join(map(str, client.all([write, ["PING"]]))), "^OOM .* PONG$")
+
                 for writes in [[("RPUSH", "large", bytes(MIB))] * 70, [("SET", "large", bytes(70 * MIB))]]:
                     self.assertRegex(str(client.all([["MULTI"], *writes, ["EXEC"]])[-1]), "^EXECABORT")
+
             self.assertEqual(client("EXISTS", "large"), 0)
 
     def test_large_value_evicts_only_its_size_and_in_steps(self):
@@ -217,9 +237,11 @@ class Memory(Case):
         client = node.client()
         client.fill("key", range(1700), lambda _: "v" * 30)
         before = client("DBSIZE")
+
         with self.harmless(node, may_evict=True):
             self.assertEqual(client("SET", "large", bytes(50 * MIB)), "OK")
             wait_for("there is room", lambda: node.info("used_memory") < 101 * MIB)
+
         self.assertEqual(client("STRLEN", "large"), 50 * MIB)
         self.assertGreater(client("DBSIZE"), before / 5)
 
@@ -227,23 +249,31 @@ class Memory(Case):
         for count, fitting_mib in [(1, 24), (3, 7)]:
             nodes = self.start(count, launcher=self.container)
             nodes[0].client().fill("key", range(12 + 5 * count), ten_kilobytes)
+
             for mib in (24, fitting_mib):
-                write = lambda at: nodes[at % count].client()("SET", f"large:{at}", bytes(mib * MIB))
+
+                def write(at):
+                    return nodes[at % count].client()("SET", f"large:{at}", bytes(mib * MIB))
+
                 with Bystander(nodes[0]) as bystander, ThreadPoolExecutor(16) as pool:
                     replies = {reply[:3] for reply in pool.map(write, range(16))}
                 self.assertEqual((replies, bystander.errors), ({"OK" if mib == fitting_mib else "OOM"}, set()))
+
             print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
             self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
             self.cluster.close()
 
     def test_reply_of_compressed_values_stays_inside_the_container(self):
         nodes = self.start(3, launcher=self.container)
-        client, page = nodes[0].client(), record(random) * 120
+        client = nodes[0].client()
+        page = record(random) * 120
         client.fill("key", range(17), ten_kilobytes)
         client.fill("page", range(2), lambda _: page)
+
         with Bystander(nodes[0]) as bystander:
             keys = [f"page:{thousand:06}:{at}" for thousand in range(2) for at in range(1000)]
             self.assertIsInstance(client("MGET", *keys * 3), Refusal)
+
         self.assertEqual(bystander.errors, set())
         print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
         self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
@@ -251,9 +281,12 @@ class Memory(Case):
     def test_replies_of_transactions_and_scripts_stay_inside_the_container(self):
         for count in (1, 3):
             nodes = self.start(count, "--keep {", launcher=self.container)
-            client, value, keys = nodes[0].client(), os.urandom(20_000), [f"{{{tag}}}" for tag in range(12)]
+            client = nodes[0].client()
+            value = os.urandom(20_000)
+            keys = [f"{{{tag}}}" for tag in range(12)]
             client.all(("SET", key, value) for key in keys)
             client.fill("key", range(12 + 5 * count), ten_kilobytes)
+
             repeat = "local all, one = {}, redis.call('GETEX', KEYS[1]) for i = 1, %d do all[i] = one%s end return all"
             with Bystander(nodes[0]) as bystander:
                 for key in keys[: 2 * count - 1]:
@@ -266,12 +299,15 @@ class Memory(Case):
                     ]:
                         self.assertIn("exceeds", str(refusals(transaction(client, [*commands, ("DEL", key)]))))
                         self.assertEqual(client("EXISTS", key), 1)
+
                 for commands in [[("GET", key) for key in keys] * 1000, [("MGET", *keys * 1000)]]:
                     self.assertIn("exceeds", str(refusals(transaction(client, commands))))
                 self.assertIn("exceeds", client("MGET", *keys * 1000))
+
                 client("RPUSH", "{ids}", *[0] * 3000)
                 self.assertIn("exceeds" if count == 1 else "cluster", client("SORT", "{ids}", "GET", "{*}"))
                 self.assertTrue(transaction(client, [("GET", key) for key in keys] * 30) == [value] * 360)
+
             self.assertEqual(bystander.errors, set())
             print([node.peak_bytes() // MIB for node in nodes], "MiB ", end="", file=sys.stderr)
             self.assertLess(max(node.peak_bytes() for node in nodes), 256 * MIB)
@@ -279,13 +315,17 @@ class Memory(Case):
 
     def test_large_replies_cost_no_keys_and_no_connection(self):
         nodes = self.start(2, "--keep {", launcher=self.container)
-        client, value, keys = nodes[0].client(), os.urandom(20_000), [f"{{{tag}}}" for tag in range(10)]
+        client = nodes[0].client()
+        value = os.urandom(20_000)
+        keys = [f"{{{tag}}}" for tag in range(10)]
         client.all(("SET", key, value) for key in keys)
         client.fill("key", range(17), ten_kilobytes)
         before = client("DBSIZE")
+
         with Bystander(nodes[0]) as bystander:
             for key in keys * 2:
                 self.assertGreater(transaction(client, [("GET", key)] * 1300).count(value), 1000)
+
         self.assertEqual(bystander.errors, set())
         self.assertGreater(client("DBSIZE"), before * 0.95)
 
@@ -294,27 +334,39 @@ class Memory(Case):
             (node,) = self.start(1, flags)
             client = node.client()
             client.fill("key", range(200), lambda rng: rng.randbytes(600))
-            client.all(("DEL", *(f"key:{thousand:06}:{at}" for at in range(1000) if at % 10)) for thousand in range(200))
+
+            client.all(
+                ("DEL", *(f"key:{thousand:06}:{at}" for at in range(1000) if at % 10)) for thousand in range(200)
+            )
             wait_for("the process is small", lambda: node.private_bytes() < node.info("used_memory") + 16 * MIB, 30)
 
     def test_many_readers_of_a_large_value_stay_inside_the_container(self):
         (node,) = self.start(1, launcher=self.container)
-        client, readers = node.client(), [node.client() for _ in range(200)]
+        client = node.client()
+        readers = [node.client() for _ in range(200)]
         client.fill("key", range(14), ten_kilobytes)
         client("HSET", "hash", "field", bytes(6 * MIB))
+
         for reader, line in zip(readers, ["XREAD BLOCK 0 STREAMS log $"] * 100 + ["HGET hash field"] * 100):
             reader.socket.sendall(request(*line.split()))
-        wait_for("they are served or blocked", lambda: node.info("blocked_clients") == 100 and node.info("evicted_clients") > 80)
+        wait_for(
+            "they are served or blocked",
+            lambda: node.info("blocked_clients") == 100 and node.info("evicted_clients") > 80,
+        )
+
         client("XADD", "log", "*", "field", bytes(4 * MIB))
         wait_for("all are served", lambda: node.info("blocked_clients") == 0)
 
     def test_slow_readers_do_not_cost_a_larger_request_its_connection(self):
         (node,) = self.start(1, "--maxmemory-clients 64mb")
-        client, readers = node.client(), [node.client() for _ in range(40)]
+        client = node.client()
+        readers = [node.client() for _ in range(40)]
         client("SET", "large", bytes(8 * MIB))
+
         for reader in readers:
             reader.socket.sendall(request("GET", "large"))
             reader.socket.recv(1)
+
         self.assertGreater(node.info("evicted_clients"), 0)
         self.assertEqual(client("SET", "larger", bytes(20 * MIB)), "OK")
 
@@ -322,17 +374,23 @@ class Memory(Case):
         (node,) = self.start(1, "--enable-debug-command yes", launcher=self.container)
         client = node.client()
         client.fill("key", range(17), ten_kilobytes)
+
         # A string in LZF: one byte, and a million references of 264 bytes to it.
         lengths = b"".join(b"\x80" + length.to_bytes(4, "big") for length in (3_000_002, 264_000_001))
         payload = b"\0\xc3" + lengths + b"\0a" + b"\xe0\xff\0" * 1_000_000 + b"\x09" + bytes(9)
         self.assertEqual(client("DEBUG", "SET-SKIP-CHECKSUM-VALIDATION", 1), "OK")
+
         with Bystander(node) as bystander:
             self.assertRegex(client("RESTORE", "large", 0, payload), "^OOM")
             self.assertIn("not enough memory", client("EVAL", "return #string.rep('a', 60 * 2^20)", 0))
-            self.assertIn("OOM", client("EVAL", "for i = 1, 3e4 do redis.call('SET', i, ARGV[1]) end", 0, os.urandom(10_000)))
+            self.assertIn(
+                "OOM", client("EVAL", "for i = 1, 3e4 do redis.call('SET', i, ARGV[1]) end", 0, os.urandom(10_000))
+            )
+
             client("CONFIG", "SET", "keep", "list")
             client.all([("RPUSH", "list", bytes(100_000))] * 600)
             self.assertRegex(client("COPY", "list", "copy"), "^OOM")
+
         self.assertEqual(bystander.errors, set())
 
     def test_loaded_scripts_do_not_push_out_the_cache(self):
@@ -340,8 +398,10 @@ class Memory(Case):
         client.fill("key", range(70), kilobyte)
         library = "#!lua name=a\nredis.register_function('f', function() end)"
         self.assertEqual(client.all([("SET", "a", bytes(100_000)), ("FUNCTION", "LOAD", library)]), ["OK", b"a"])
+
         for at in range(200):
             reply, _ = client.all([("SCRIPT", "LOAD", f"return {at} --{'a' * 400_000}"), ("SET", at, 1)])
+
         self.assertRegex(str(reply), "^OOM")
         self.assertGreater(client("DBSIZE"), 30_000)
 
@@ -350,33 +410,40 @@ class Memory(Case):
         client = nodes[0].client()
         client.fill("key", range(30), kilobyte)
         client("RPUSH", "list", *[bytes(1000)] * 5000)
+
         with self.harmless(nodes[0]):
             silent = [(node.client(), line) for node in nodes for line in ["SUBSCRIBE news", *["LRANGE list 0 -1"] * 8]]
             for other, line in silent:
                 other.socket.sendall(request(*line.split()))
                 other.socket.recv(1)
+
             client.all([("PUBLISH", "news", bytes(10_000))] * 3000)
             client.all([["MULTI"], *[("SET", "queued", bytes(10_000))] * 2000])
             nodes[1].client().fill("key", range(1), kilobyte)
 
     def test_client_that_stalls_in_a_large_request_is_closed_when_another_waits(self):
         (node,) = self.start(1, "--maxmemory 128mb")
-        stalling, client = node.client(), node.client()
+        stalling = node.client()
+        client = node.client()
         client.fill("key", range(70), kilobyte)
+
         with self.harmless(node):
             stalling.socket.sendall(request("SET", "stalled", bytes(80 * MIB))[:-10])
             others = [node.client() for _ in range(8)]
             for other in others:
                 other.socket.sendall(request("SET", "stalled", bytes(MIB))[:-10])
+
             began = time.monotonic()
             self.assertEqual(client("SET", "medium", bytes(MIB)), "OK")
             self.assertLess(time.monotonic() - began, 1.5)
             self.assertEqual(client("SET", "large", bytes(5 * MIB)), "OK")
+
         self.assertRaises(ConnectionError, stalling.reply)
 
     def test_lower_limit_is_reached_while_slots_move(self):
         nodes = self.start(3, "--maxmemory 40mb")
         nodes[0].client().fill("key", range(8), ten_kilobytes)
+
         for node in nodes:
             node.client()("CONFIG", "SET", "maxmemory", "30mb")
         self.assertNotIsInstance(nodes[0].client()("RONDACHE", "WEIGHT", 0.7), Refusal)
@@ -390,10 +457,12 @@ class Memory(Case):
         client.fill("key", range(60), kilobyte)
         client("WAIT", 1, 5000)
         before = client("DBSIZE")
+
         owner.process.send_signal(signal.SIGSTOP)
         time.sleep(4)
         owner.process.send_signal(signal.SIGCONT)
         self.cluster.settle()
+
         print(f"[{client('DBSIZE') / before:.1%}] ", end="", file=sys.stderr)
         self.assertGreater(client("DBSIZE") / before, 0.98)
 
@@ -402,13 +471,16 @@ class Memory(Case):
         client = survivor.client()
         client.all(("SET", key, "v") for key in range(300))
         client("WAIT", 1, 5000)
+
         for node in frozen:
             node.process.send_signal(signal.SIGSTOP)
         wait_for("the survivor owns nearly all slots", lambda: survivor.info("cluster_slots_owned") > 16_000)
+
         # The messages that pile up for a slow coordinator are far larger than these keys.
         for thread in threads_of(survivor.process.pid):
             if (thread / "comm").read_text() == "coordinator\n":
                 os.setpriority(os.PRIO_PROCESS, int(thread.name), 3)
+
         for node in frozen:
             node.process.send_signal(signal.SIGCONT)
         self.cluster.settle()
@@ -416,10 +488,12 @@ class Memory(Case):
 
     def test_writes_to_compressed_hashes_stay_near_the_limit(self):
         (node,) = self.start(1, "--maxmemory 32mb --maxmemory-policy noeviction")
-        client, page = node.client(), record(random) * 10
+        client = node.client()
+        page = record(random) * 10
         for first in range(0, 10_000, 100):
             wait_for("compression has made room", lambda: node.info("used_memory") < 28 * MIB)
             client.all(("HSET", key, "page", page, "visits", 0) for key in range(first, first + 100))
+
         for line in "HINCRBY visits 1", "HDEL none", "HPERSIST FIELDS 1 page", "HGETEX EX 999 FIELDS 1 visits":
             name, *words = line.split()
             for first in range(0, 10_000, 1000):
@@ -433,6 +507,7 @@ class Memory(Case):
         client.fill("user", range(180), record)
         client("WAIT", 1, 5000)
         before = client("DBSIZE")
+
         self.cluster.restart()
         print(f"[{nodes[0].client()('DBSIZE') / before:.1%} of {before}] ", end="", file=sys.stderr)
         self.assertGreater(nodes[0].client()("DBSIZE") / before, 0.99)
@@ -443,12 +518,15 @@ class KeptKeys(Case):
         nodes = self.start(3, "--maxmemory 32mb --keep", "8 session:")
         owner = self.owner_of(8)
         entry = next(node for node in nodes if node is not owner)
-        client, jobs = entry.client(), entry.client(8)
+        client = entry.client()
+        jobs = entry.client(8)
         jobs.all(("RPUSH", f"queue:{at % 3}", bytes(200)) for at in range(15_000))
         client.fill("session", range(5), kilobyte)
+
         client.fill("page", range(20), ten_kilobytes)
         self.cluster.kill(owner)
         client.fill("page", range(20, 40), ten_kilobytes)
+
         self.assertEqual([jobs("LLEN", f"queue:{at}") for at in range(3)], [5000] * 3)
         self.assertEqual(len(client("KEYS", "session:*")), 5000)
 
@@ -456,8 +534,10 @@ class KeptKeys(Case):
         (node,) = self.start(1, "--maxmemory 64mb --threads 1 --keep session:")
         client = node.client()
         client.fill("session", range(100), lambda _: "value")
+
         with self.harmless(node, may_evict=True, prefix="session"):
             client.fill("page", range(10), ten_kilobytes)
+
         self.assertGreater(self.evicted(), 3000)
         # A search through the kept keys would cost milliseconds for each eviction.
         self.assertLess(node.info("used_cpu_user"), 5)
@@ -467,18 +547,23 @@ class KeptKeys(Case):
         client = node.client()
         client.fill("page", range(80), kilobyte)
         self.assertIn("'keep'", node.doctor())
+
         client("CONFIG", "SET", "keep", "job:")
         self.assertRegex(client("SET", "job:large", bytes(40 * MIB)), "^OOM")
         self.assertRegex(client("SETRANGE", "job:large", 40 * MIB, 1), "^OOM")
+
         push = ("RPUSH", "job:new", bytes(1000))
         with self.harmless(node, may_evict=True):
             self.assertRegex([client.all([push] * 1000) for _ in range(80)][-1][-1], "^OOM")
         self.assertAlmostEqual(client("MEMORY", "USAGE", "job:new") / MIB, 33, delta=3)
+
         self.assertIn("OOM", client.all([["MULTI"], push, ["EXEC"]])[-1])
         self.assertIn("OOM", client("EVAL", "redis.call('INCR', 'id') redis.call('RPUSH', KEYS[1], 1)", 1, "job:new"))
         self.assertRegex(client.all([("SET", "new", bytes(6 * MIB)), ("RENAME", "new", "job:large")])[1], "^OOM")
+
         self.assertEqual(client("HSET", "job:running", "id", bytes(1000)), 1)
         self.assertEqual(client("RPOPLPUSH", "job:new", "job:taken"), bytes(1000))
+
         wait_for("it is reported", lambda: "kept keys fill half" in node.doctor())
         client("LTRIM", "job:new", 0, 100)
         wait_for("there is room", lambda: not isinstance(client(*push), Refusal))
@@ -488,18 +573,39 @@ class KeptKeys(Case):
         client = node.client()
         client.fill("session", range(10), kilobyte)
         self.assertNotIn("largest node away", node.doctor())
+
         client.fill("session", range(10, 19), kilobyte)
         client.all([("HSET", "session:hash", "name", "ann", "visits", 1), ("WAIT", 1, 5000)])
         wait_for("doctor warns", lambda: "largest node away" in " ".join(node.doctor().split()), 20)
+
         self.cluster.kill(last)
-        wait_for("the share is exceeded", lambda: all(node.info("kept_bytes") > 18 * MIB for node in self.cluster.nodes))
+        wait_for(
+            "the share is exceeded", lambda: all(node.info("kept_bytes") > 18 * MIB for node in self.cluster.nodes)
+        )
         client.fill("session", range(19), kilobyte)
-        key, script = "session:000000:1", "return redis.call('SET', KEYS[1], ARGV[1])"
-        writes = [("SETEX", key, 99, bytes(1000)), ("EVAL", script, 1, key, bytes(1000)), ("MSET", key, bytes(1000)),
-                  ("HSET", "session:hash", "name", "bob"), ("HINCRBY", "session:hash", "visits", 1)]
+
+        key = "session:000000:1"
+        script = "return redis.call('SET', KEYS[1], ARGV[1])"
+        writes = [
+            ("SETEX", key, 99, bytes(1000)),
+            ("EVAL", script, 1, key, bytes(1000)),
+            ("MSET", key, bytes(1000)),
+            ("HSET", "session:hash", "name", "bob"),
+            ("HINCRBY", "session:hash", "visits", 1),
+        ]
         self.assertEqual(refusals(client.all(writes)) | refusals(transaction(client, writes)), set())
-        for write in [("SET", key, bytes(1001)), ("SET", "session:new", 1), ("HSET", "session:hash", "new", 1),
-                      ("EVAL", "redis.call('HINCRBY', KEYS[1], 'visits', 1) redis.call('HSET', KEYS[1], 1, 1)", 1, "session:hash")]:
+
+        for write in [
+            ("SET", key, bytes(1001)),
+            ("SET", "session:new", 1),
+            ("HSET", "session:hash", "new", 1),
+            (
+                "EVAL",
+                "redis.call('HINCRBY', KEYS[1], 'visits', 1) redis.call('HSET', KEYS[1], 1, 1)",
+                1,
+                "session:hash",
+            ),
+        ]:
             self.assertIn("OOM", str(client(*write)))
             self.assertIn("OOM", str(transaction(client, [write])))
 
@@ -507,44 +613,88 @@ class KeptKeys(Case):
         (source,) = self.start(1)
         source.client().fill("session", range(30), record)
         source.tool("export", file := source.folder / "backup.rdb")
+
         (node,) = self.start(1, "--maxmemory 28mb --keep session:")
         node.tool("import", file)
         compressed = node.info("compressed_values")
+
         node.client().all([("CONFIG", "SET", "maxmemory", "1gb")])
         node.client().fill("session", range(30), record)
         self.assertGreaterEqual(node.info("compressed_values"), compressed)
+
         client = self.start(2, "--maxmemory 28mb --keep session:")[0].client()
         for tag in range(300):
-            self.assertEqual(refusals(transaction(client, [("SET", f"session:{{{tag}}}{at}", record(random)) for at in range(100)])), set())
+            self.assertEqual(
+                refusals(transaction(client, [("SET", f"session:{{{tag}}}{at}", record(random)) for at in range(100)])),
+                set(),
+            )
 
     def test_keys_that_are_too_large_for_dump_are_exported_in_pieces(self):
-        (copy,), (node,) = self.start(1), self.start(1, "--keep 0 --maxmemory-clients 3mb", launcher=self.container)
-        client, file = node.client(), node.folder / "backup.rdb"
+        (copy,) = self.start(1)
+        (node,) = self.start(1, "--keep 0 --maxmemory-clients 3mb", launcher=self.container)
+        client = node.client()
+        file = node.folder / "backup.rdb"
+
         for at in range(1000):
             value = os.urandom(4000)
-            client.all([("RPUSH", "list", value, "same", "same"), ("SADD", "set", value), ("ZADD", "zset", at / 7, value),
-                        ("HSET", "hash", at, value), ("XADD", "stream", "*", at, value), ("APPEND", "string", value)])
-        lines = ["EXPIRE list 999", "HEXPIRE hash 999 FIELDS 1 7", "XGROUP CREATE stream g 0", "XREADGROUP GROUP g c COUNT 9 STREAMS stream >"]
+            client.all(
+                [
+                    ("RPUSH", "list", value, "same", "same"),
+                    ("SADD", "set", value),
+                    ("ZADD", "zset", at / 7, value),
+                    ("HSET", "hash", at, value),
+                    ("XADD", "stream", "*", at, value),
+                    ("APPEND", "string", value),
+                ]
+            )
+
+        lines = [
+            "EXPIRE list 999",
+            "HEXPIRE hash 999 FIELDS 1 7",
+            "XGROUP CREATE stream g 0",
+            "XREADGROUP GROUP g c COUNT 9 STREAMS stream >",
+        ]
         client.all(line.split() for line in lines)
         self.assertIsInstance(client("DUMP", "list"), Refusal)
+
         node.tool("export", file, "--format", "redis", "--verify")
         copy.tool("import", file)
+
         client("CONFIG", "SET", "maxmemory-clients", 0)
-        for line in ("LRANGE list 0 -1, PEXPIRETIME list, SORT set ALPHA, ZRANGE zset 0 -1 WITHSCORES, HLEN hash, HGET hash 7, "
-                     "HPEXPIRETIME hash FIELDS 2 7 8, XRANGE stream - +, XINFO GROUPS stream, XPENDING stream g, GET string").split(","):
+        for line in [
+            "LRANGE list 0 -1",
+            "PEXPIRETIME list",
+            "SORT set ALPHA",
+            "ZRANGE zset 0 -1 WITHSCORES",
+            "HLEN hash",
+            "HGET hash 7",
+            "HPEXPIRETIME hash FIELDS 2 7 8",
+            "XRANGE stream - +",
+            "XINFO GROUPS stream",
+            "XPENDING stream g",
+            "GET string",
+        ]:
             self.assertTrue(client(*line.split()) == copy.client()(*line.split()), line)
 
     def test_export_of_a_large_queue_skips_no_job_while_workers_pop(self):
         (copy,), (node, _) = (self.start(count, "--keep 8", launcher=self.container) for count in (1, 2))
-        jobs, file, job = node.client(8), node.folder / "backup.rdb", lambda at: b"%01000d" % at
+        jobs = node.client(8)
+        file = node.folder / "backup.rdb"
+
+        def job(at):
+            return b"%01000d" % at
+
         for first in range(0, 55_000, 100):
             jobs("RPUSH", "queue", *map(job, range(first, first + 100)))
+
         with ThreadPoolExecutor(1) as pool:
-            export, popped = pool.submit(node.tool, "export", file), 0
+            export = pool.submit(node.tool, "export", file)
+            popped = 0
             while not export.done() and popped < 20_000:
                 jobs.all([("LPOP", "queue"), ("RPUSH", "queue", job(55_000 + popped))])
                 popped += 1
             export.result()
+
         copy.tool("import", file)
         saved = [int(job) for at in range(0, 80_000, 1000) for job in copy.client(8)("LRANGE", "queue", at, at + 999)]
         self.assertTrue(saved == sorted(set(saved)) and set(saved) >= set(range(popped, 55_000)))
@@ -555,6 +705,7 @@ class Time(Case):
         nodes = self.start(2, "--threads 1")
         subscriber = nodes[1].client()
         subscriber.all([("SUBSCRIBE", "news"), *(("PSUBSCRIBE", f"*other{at}*") for at in range(1000))])
+
         for node in nodes:
             publisher = node.client()
             with self.harmless(nodes[0]), ThreadPoolExecutor(1) as pool:
@@ -562,15 +713,18 @@ class Time(Case):
                 for first in range(0, 40_000, 5000):
                     publisher.all(("PUBLISH", "news", f"{at:0600}") for at in range(first, first + 5000))
                 self.assertTrue(received.result() == list(range(40_000)))
+
         nodes[0].client()("PUBLISH", "news", bytes(10 * MIB))
         self.assertEqual(len(subscriber.reply()[2]), 10 * MIB)
 
     def test_time_of_a_request_grows_only_with_its_length(self):
         nodes = self.start(2, "--threads 1 --replicas 1")
         own_tags = [tag for tag in range(100) if Client(nodes[0].redirect_port)("GET", tag) is None][:2]
+
         with self.harmless(nodes[0]):
             words = (word for tag in own_tags for at in range(25_000) for word in (f"{{{tag}}}{at}", 1))
             self.assertEqual(nodes[0].client()("MSET", *words), "OK")
+
             (monitor := nodes[0].client())("MONITOR")
             self.assertIsInstance(nodes[0].client()("HELLO", 2, *["x"] * 40_000), Refusal)
             monitor.socket.close()
@@ -578,31 +732,47 @@ class Time(Case):
     def test_large_collections_move_and_are_saved_and_freed_in_pieces(self):
         (node,) = self.start(1, "--threads 1")
         client = node.client(8)
-        for add, count in [("'HSET', 'h', i, i", 20), ("'SADD', 's', 'm' .. i", 5), ("'ZADD', 'z', i, i", 5),
-                           ("'RPUSH', 'l', i", 5), ("'XADD', 'x', '*', 'f', i", 3)]:
+        for add, count in [
+            ("'HSET', 'h', i, i", 20),
+            ("'SADD', 's', 'm' .. i", 5),
+            ("'ZADD', 'z', i, i", 5),
+            ("'RPUSH', 'l', i", 5),
+            ("'XADD', 'x', '*', 'f', i", 3),
+        ]:
             for first in range(0, count * 100_000, 100_000):
                 self.assertIsNone(client("EVAL", f"for i = {first + 1}, {first + 100_000} do redis.call({add}) end", 0))
+
         with self.harmless(node, db=8):
             self.assertEqual(client("SAVE"), "OK")
+
         with self.harmless(node):
             second = self.cluster.add()[1]
+
         self.cluster.kill(node)
-        client, sizes = second.client(8), [("HLEN", "h"), ("SCARD", "s"), ("ZCARD", "z"), ("LLEN", "l"), ("XLEN", "x")]
+        client = second.client(8)
+        sizes = [("HLEN", "h"), ("SCARD", "s"), ("ZCARD", "z"), ("LLEN", "l"), ("XLEN", "x")]
         self.assertEqual(client.all(sizes), [2_000_000, 500_000, 500_000, 500_000, 300_000])
+
         with self.harmless(second, db=8):
             client("DEL", *"hszlx")
             wait_for("they are freed", lambda: second.info("used_memory") < 30 * MIB)
 
     def test_node_whose_disk_and_log_hang_lets_others_join_and_says_so(self):
         first, second, _ = self.start(3)
+
         # To open a pipe without a reader takes for ever.
         (first.folder / "log").unlink()
-        for path in [first.folder / "log", *(f"{file}.{first.process.pid}" for file in first.folder.glob("rondache-*"))]:
+        for path in [
+            first.folder / "log",
+            *(f"{file}.{first.process.pid}" for file in first.folder.glob("rondache-*")),
+        ]:
             os.mkfifo(path)
+
         second.kill()
         second.start()
         self.cluster.patience_s = 15
         self.cluster.settle()
+
         with self.harmless(first):
             wait_for("both are reported", lambda: str(first.status()["problems"]).count("hangs") == 2)
 
@@ -613,8 +783,10 @@ class Snapshots(Case):
             nodes = self.start(count, "--restore-prefixes key")
             client = nodes[0].client()
             client.fill("key", range(200), lambda _: "value")
+
             client.all([["BGSAVE"]])
             client.all([("SET", "key:late", 1), ("DEL", "key:000000:1", "key:000000:2"), ["FLUSHALL"]])
+
             wait_for("they are saved", lambda: not any(node.info("rdb_bgsave_in_progress") for node in nodes))
             self.assertEqual(sum((node.folder / "dump.rdb").read_bytes().count(b"key:") for node in nodes), 200_000)
 
@@ -622,8 +794,10 @@ class Snapshots(Case):
         one_processor = ["taskset", "--cpu-list", str(min(os.sched_getaffinity(0)))]
         client = self.start(1, launcher=lambda: one_processor)[0].client()
         client.fill("key", range(500), lambda _: "value")
+
         busy = self.enterContext(subprocess.Popen([*one_processor, "timeout", "60", "sh", "-c", "while :; do :; done"]))
         self.addCleanup(busy.terminate)
+
         began = time.monotonic()
         self.assertEqual(client("SAVE"), "OK")
         print(f"[{time.monotonic() - began:.1f} s] ", end="", file=sys.stderr)

@@ -11,4 +11,27 @@ from .processes import Process, attempt, cpu_seconds, need, run, status_field, t
 from .servers import Cluster, Node, Server, Valkey
 from .waiting import wait_for
 
-__all__ = ["ROOT", "TARGET", "Client", "Cluster", "Node", "Process", "Refusal", "RefusedError", "Server", "Valkey", "attempt", "cpu_seconds", "fetch", "make_certificate", "need", "node_binary", "request", "reserved_port", "run", "status_field", "threads_of", "wait_for"]
+__all__ = [
+    "ROOT",
+    "TARGET",
+    "Client",
+    "Cluster",
+    "Node",
+    "Process",
+    "Refusal",
+    "RefusedError",
+    "Server",
+    "Valkey",
+    "attempt",
+    "cpu_seconds",
+    "fetch",
+    "make_certificate",
+    "need",
+    "node_binary",
+    "request",
+    "reserved_port",
+    "run",
+    "status_field",
+    "threads_of",
+    "wait_for",
+]

@@ -25,7 +25,7 @@ class Server(contextlib.ExitStack):
         binary = binary or node_binary()
         assert shutil.which(binary), f"{binary} is not built or installed"
         self.binary = os.path.abspath(shutil.which(binary))
-        self.flags = flags
+        self.flags = list(flags)
         self.launcher = launcher
         self.options = options
 
@@ -118,7 +118,7 @@ class Cluster(contextlib.ExitStack):
 
     def __init__(self, *flags, binary=None, patience_s=60):
         super().__init__()
-        self.flags = flags
+        self.flags = list(flags)
         self.binary = binary
         self.patience_s = patience_s
         self.nodes = []

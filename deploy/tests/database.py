@@ -21,17 +21,23 @@ def sql(statements):
 
 
 def start(cleanup):
-    programs, folder = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent, Path(tempfile.mkdtemp())
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
+    folder = Path(tempfile.mkdtemp())
     cleanup(shutil.rmtree, folder)
     shutil.chown(folder, "postgres")
-    call = lambda program, *words: run(programs / program, "--pgdata=.", *words, user="postgres", cwd=folder)
+
+    def call(program, *words):
+        return run(programs / program, "--pgdata=.", *words, user="postgres", cwd=folder)
+
     call("initdb", "--no-sync", "--encoding=UTF8", "--no-locale")
     (folder / "pg_hba.conf").write_text("host all invalidator all scram-sha-256\nhost all postgres all trust\n")
     (folder / "postgresql.conf").write_text(
         "listen_addresses = '*'\nunix_socket_directories = ''\nwal_level = logical\nmax_slot_wal_keep_size = 1GB\n"
     )
+
     call("pg_ctl", "--log=log", "start")
     cleanup(call, "pg_ctl", "--mode=immediate", "stop")
+
     sql(f"CREATE ROLE invalidator LOGIN REPLICATION PASSWORD '{PASSWORD}'")
     sql("CREATE TABLE users (id int PRIMARY KEY)")
     sql("CREATE PUBLICATION rondache FOR TABLE users")
@@ -39,7 +45,13 @@ def start(cleanup):
 
 def check_invalidation(client):
     """A new row deletes its key, and no other."""
-    wait_until("the invalidator reads the log", lambda: sql("SELECT state FROM pg_stat_replication") == "streaming", 600, pause=1)
+    wait_until(
+        "the invalidator reads the log",
+        lambda: sql("SELECT state FROM pg_stat_replication") == "streaming",
+        600,
+        pause=1,
+    )
+
     client("MSET", "user:7", "old", "user:8", "right")
     sql("INSERT INTO users VALUES (7)")
     wait_until("one key is deleted", lambda: client("MGET", "user:7", "user:8") == [None, "right"])

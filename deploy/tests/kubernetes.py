@@ -18,7 +18,9 @@ from support import start, step, wait_until
 
 FOLDER = CACHE / "kubernetes"
 # The first address of the services is that of the API, so pods reach it without a proxy.
-API, GUEST, PODS = "10.96.0.1", "10.96.0.2", "10.88.0.0/24"
+API = "10.96.0.1"
+GUEST = "10.96.0.2"
+PODS = "10.88.0.0/24"
 # `kvm` is much faster, but hangs on some virtual machines.
 ACCELERATOR = os.environ.get("TEST_ACCELERATOR", "tcg")
 PROGRAMS = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "helm", "openssl"]
@@ -47,33 +49,58 @@ def start_control_plane(cleanup):
     """Needs a network of its own. The namespace `shop` enforces the level `restricted`, and is the default."""
     shutil.rmtree(FOLDER, ignore_errors=True)
     FOLDER.mkdir()
+
     run("ip", "link", "add", "cluster", "type", "bridge")
     run("ip", "address", "add", f"{API}/24", "dev", "cluster")
     run("ip", "link", "set", "cluster", "up")
-    key, certificate, config = FOLDER / "key", FOLDER / "certificate", FOLDER / "kubeconfig"
+
+    key = FOLDER / "key"
+    certificate = FOLDER / "certificate"
+    config = FOLDER / "kubeconfig"
     names = ["-subj", "/CN=api", "-addext", f"subjectAltName=IP:{API}"]
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-noenc", *names, "-keyout", key, "-out", certificate)
     (FOLDER / "tokens").write_text("token,admin,1,system:masters\n")
-    config.write_text(json.dumps({
-        "apiVersion": "v1", "kind": "Config", "current-context": "test",
-        "clusters": [{"name": "test", "cluster": {"server": f"https://{API}", "insecure-skip-tls-verify": True}}],
-        "users": [{"name": "test", "user": {"token": "token"}}],
-        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": "shop"}}],
-    }))
+    config.write_text(
+        json.dumps(
+            {
+                "apiVersion": "v1",
+                "kind": "Config",
+                "current-context": "test",
+                "clusters": [
+                    {"name": "test", "cluster": {"server": f"https://{API}", "insecure-skip-tls-verify": True}}
+                ],
+                "users": [{"name": "test", "user": {"token": "token"}}],
+                "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": "shop"}}],
+            }
+        )
+    )
     os.environ.update(KUBECONFIG=str(config), KUBECACHEDIR=str(FOLDER / "cache"))
-    launch = lambda program, *options: start(cleanup, FOLDER / f"{program}.log", program, *options)
+
+    def launch(program, *options):
+        return start(cleanup, FOLDER / f"{program}.log", program, *options)
+
     launch("etcd", f"--data-dir={FOLDER}/etcd", "--unsafe-no-fsync")
     launch(
-        "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--secure-port=443", f"--advertise-address={API}",
-        "--service-cluster-ip-range=10.96.0.0/16", f"--token-auth-file={FOLDER}/tokens", "--authorization-mode=RBAC",
-        f"--tls-cert-file={certificate}", f"--tls-private-key-file={key}", "--service-account-issuer=test",
-        f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
+        "kube-apiserver",
+        "--etcd-servers=http://127.0.0.1:2379",
+        "--secure-port=443",
+        f"--advertise-address={API}",
+        "--service-cluster-ip-range=10.96.0.0/16",
+        f"--token-auth-file={FOLDER}/tokens",
+        "--authorization-mode=RBAC",
+        f"--tls-cert-file={certificate}",
+        f"--tls-private-key-file={key}",
+        "--service-account-issuer=test",
+        f"--service-account-key-file={key}",
+        f"--service-account-signing-key-file={key}",
         "--kubelet-preferred-address-types=InternalIP",
     )
     wait_until("the API is ready", lambda: attempt("kubectl", "get", "--raw=/readyz").returncode == 0, pause=1)
+
     common = [f"--kubeconfig={config}", "--leader-elect=false"]
     launch("kube-controller-manager", *common, f"--root-ca-file={certificate}", "--node-monitor-grace-period=10m")
     launch("kube-scheduler", *common)
+
     kubectl("create", "namespace", "shop")
     kubectl("label", "namespace", "shop", "pod-security.kubernetes.io/enforce=restricted")
     wait_until("the controllers run", lambda: get("configmaps")["items"], pause=1)
@@ -84,11 +111,13 @@ def prepare_guest():
     machine.build_image()
     packages = ["linux-image-cloud-amd64", "containerd", "runc", "containernetworking-plugins", "iproute2", "iptables"]
     root = machine.unpack(machine.debian("guest", *packages, "kmod", "busybox-static"), CACHE / "guest")
+
     run("tar", "--create", "--file", CACHE / "pause.tar", "--directory", root / "bin", "busybox")
     machine.import_image("localhost/pause", lambda: CACHE / "pause.tar", 'CMD ["/busybox", "sleep", "100000"]')
     (root / "images").mkdir()
     for name, image in [("pause", "localhost/pause"), ("rondache", IMAGE)]:
         run("podman", "save", "--output", root / "images" / name, image)
+
     shutil.copy(shutil.which("kubelet"), root / "usr/local/bin")
     (root / "init").write_text(INIT)
     (root / "init").chmod(0o755)
@@ -96,18 +125,29 @@ def prepare_guest():
         'version = 2\n[plugins."io.containerd.grpc.v1.cri"]\nsandbox_image = "localhost/pause:latest"\n'
         'disable_apparmor = true\ncni = { bin_dir = "/usr/lib/cni" }\n'
     )
+
     addresses = {"type": "host-local", "subnet": PODS, "routes": [{"dst": "0.0.0.0/0"}]}
     (root / "etc/cni/net.d").mkdir(parents=True, exist_ok=True)
     (root / "etc/cni/net.d/pods.conf").write_text(
         json.dumps({"cniVersion": "0.4.0", "name": "pods", "type": "bridge", "isGateway": True, "ipam": addresses})
     )
-    (root / "etc/kubelet.json").write_text(json.dumps({
-        "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "resolvConf": "",
-        "clusterDNS": [API], "clusterDomain": "cluster.local", "makeIPTablesUtilChains": False,
-        "evictionHard": {"nodefs.available": "1%"}, "imageGCHighThresholdPercent": 100,
-        "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
-        "authorization": {"mode": "AlwaysAllow"},
-    }))
+
+    (root / "etc/kubelet.json").write_text(
+        json.dumps(
+            {
+                "apiVersion": "kubelet.config.k8s.io/v1beta1",
+                "kind": "KubeletConfiguration",
+                "resolvConf": "",
+                "clusterDNS": [API],
+                "clusterDomain": "cluster.local",
+                "makeIPTablesUtilChains": False,
+                "evictionHard": {"nodefs.available": "1%"},
+                "imageGCHighThresholdPercent": 100,
+                "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
+                "authorization": {"mode": "AlwaysAllow"},
+            }
+        )
+    )
     return root
 
 
@@ -116,8 +156,10 @@ def start_guest(cleanup, root):
     shutil.copy(FOLDER / "kubeconfig", root / "etc")
     run("mkfs.ext4", "-q", "-d", root, FOLDER / "disk", "4G")
     cleanup((FOLDER / "disk").unlink)
+
     for line in ["tuntap add guest mode tap", "link set guest master cluster up", f"route add {PODS} via {GUEST}"]:
         run("ip", *line.split())
+
     [kernel] = (root / "boot").glob("vmlinuz-*")
     start(
         cleanup, FOLDER / "guest.log", "qemu-system-x86_64", "-accel", ACCELERATOR, "-cpu", "max", "-smp", "2",
@@ -126,7 +168,10 @@ def start_guest(cleanup, root):
         "-drive", f"file={FOLDER}/disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=1",
         "-netdev", "tap,id=net,ifname=guest,script=no,downscript=no", "-device", "virtio-net-pci,netdev=net",
     )  # fmt: skip
-    is_ready = lambda node: {"Ready": "True"}.items() <= {of["type"]: of["status"] for of in node["status"]["conditions"]}.items()
+
+    def is_ready(node):
+        return {"Ready": "True"}.items() <= {of["type"]: of["status"] for of in node["status"]["conditions"]}.items()
+
     wait_until("the kubelet is ready", lambda: any(map(is_ready, get("nodes")["items"])), seconds=600, pause=3)
 
 
@@ -135,10 +180,20 @@ class Endpoints(threading.Thread):
 
     def __init__(self, cleanup):
         super().__init__(daemon=True)
-        self.slices, self.hosts = {}, FOLDER / "hosts"
+        self.slices = {}
+        self.hosts = FOLDER / "hosts"
         self.hosts.write_text("")
-        options = ["--conf-file=", "--pid-file=", "--no-resolv", "--no-hosts", "--local=/#/", f"--addn-hosts={self.hosts}"]
+
+        options = [
+            "--conf-file=",
+            "--pid-file=",
+            "--no-resolv",
+            "--no-hosts",
+            "--local=/#/",
+            f"--addn-hosts={self.hosts}",
+        ]
         self.dns = start(cleanup, FOLDER / "dns.log", "dnsmasq", "--no-daemon", *options)
+
         watch = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices?watch=1&timeoutSeconds=7200"
         self.watch = Process("kubectl", "get", f"--raw={watch}", stdout=subprocess.PIPE)
         cleanup(self.watch.kill)
@@ -146,10 +201,14 @@ class Endpoints(threading.Thread):
 
     def run(self):
         for event in map(json.loads, self.watch.stdout):
-            metadata, endpoints = event["object"]["metadata"], event["object"].get("endpoints") or []
+            metadata = event["object"]["metadata"]
+            endpoints = event["object"].get("endpoints") or []
             ready = [of["addresses"][0] for of in endpoints if of["conditions"]["ready"] and event["type"] != "DELETED"]
             self.slices = {**self.slices, metadata["name"]: (metadata["labels"]["kubernetes.io/service-name"], ready)}
-            lines = [f"{host} {name}.shop.svc.cluster.local\n" for name, hosts in self.slices.values() for host in hosts]
+
+            lines = [
+                f"{host} {name}.shop.svc.cluster.local\n" for name, hosts in self.slices.values() for host in hosts
+            ]
             self.hosts.write_text("".join(lines))
             self.dns.send_signal(signal.SIGHUP)
 

@@ -17,7 +17,8 @@ from support import DEPLOY, step
 CACHE = TARGET / "deploy"
 PACKAGES = TARGET / "packages"
 IMAGE = "rondache:0.3.0"
-CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
+CLONE_NEWNS = 0x20000
+CLONE_NEWNET = 0x40000000
 
 
 def need_root(*programs):
@@ -37,7 +38,8 @@ def packaged():
 
 def debian(name, *packages):
     """An archive of a minimal Debian with these packages."""
-    archive, draft = CACHE / f"{name}.tar", CACHE / "draft.tar"
+    archive = CACHE / f"{name}.tar"
+    draft = CACHE / "draft.tar"
     if not archive.exists():
         step(f"making the system '{name}'")
         run("mmdebstrap", "--variant=minbase", *(f"--include={package}" for package in packages), "bookworm", draft)
@@ -61,7 +63,9 @@ def use_podman():
     (CACHE / "storage.conf").write_text(
         f'[storage]\ndriver = "overlay"\ngraphroot = "{CACHE}/images"\nrunroot = "/run/rondache-tests"\n'
     )
-    os.environ.update(CONTAINERS_CONF=str(CACHE / "containers.conf"), CONTAINERS_STORAGE_CONF=str(CACHE / "storage.conf"))
+    os.environ.update(
+        CONTAINERS_CONF=str(CACHE / "containers.conf"), CONTAINERS_STORAGE_CONF=str(CACHE / "storage.conf")
+    )
 
 
 def import_image(name, archive, *changes):
@@ -73,8 +77,13 @@ def build_image():
     """Builds the Dockerfile around the packaged program."""
     use_podman()
     import_image("localhost/base", lambda: debian("base"), "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin")
+
     step("building the image")
-    arguments = ["--build-arg=BASE=localhost/base", "--build-arg=RUST=localhost/base", f"--build-context=binary={packaged()}"]
+    arguments = [
+        "--build-arg=BASE=localhost/base",
+        "--build-arg=RUST=localhost/base",
+        f"--build-context=binary={packaged()}",
+    ]
     options = ["--isolation=chroot", "--format=docker", "--layers", f"--tag={IMAGE}"]
     run("podman", "build", *options, *arguments, "--file", DEPLOY / "image/Dockerfile", DEPLOY.parent)
 

@@ -36,8 +36,12 @@ class Load(threading.Thread):
 
     def __init__(self, hosts, password, port=6379):
         super().__init__(daemon=True)
-        self.hosts, self.password, self.port = hosts, password, port
-        self.written, self.failures, self.requests = {}, [], 0
+        self.hosts = hosts
+        self.password = password
+        self.port = port
+        self.written = {}
+        self.failures = []
+        self.requests = 0
         self.is_over = threading.Event()
         self.start()
 
@@ -60,6 +64,7 @@ class Load(threading.Thread):
     def check(self, what):
         """No request has failed so far, and every key is there."""
         assert self.is_alive() and not self.failures, f"{what}: {len(self.failures)} failures: {self.failures[:5]}"
+
         keys = list(self.written)
         with connect(self.hosts()[0], self.port, self.password) as client:
             lost = [key for key, value in zip(keys, client("MGET", *keys)) if value != key]

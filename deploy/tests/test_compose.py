@@ -55,19 +55,27 @@ class Image(unittest.TestCase):
         volume = Path(self.enterContext(tempfile.TemporaryDirectory()))
         os.chown(volume, 999, 999)
         container = self.start(f"--volume={volume}:/data", IMAGE, "--appendonly", "yes", "--requirepass", "word")
+
         with wait_until("it listens", lambda: connect(address(container), password="word")) as client:
             self.assertEqual(client("CONFIG", "GET", "maxmemory-policy", "ttl-jitter")[1::2], ["noeviction", "0"])
             client("SET", "job", 1)
+
         run("podman", "stop", "--time=60", container)
         self.assertIn(b"job", (volume / "dump.rdb").read_bytes())
 
     def test_invalidator_runs_and_is_healthy(self):
         database.start(self.addCleanup)
         node = address(self.start("--env=RONDACHE_REQUIREPASS=word", IMAGE))
+
         config = CACHE / "invalidator.toml"
         config.write_text(database.config("host.containers.internal") + f'[cache]\nnodes = ["{node}:6379"]\n')
-        options = [f"--env=PGPASSWORD={database.PASSWORD}", "--env=REDISCLI_AUTH=word", f"--volume={config}:/invalidator.toml:ro"]
+        options = [
+            f"--env=PGPASSWORD={database.PASSWORD}",
+            "--env=REDISCLI_AUTH=word",
+            f"--volume={config}:/invalidator.toml:ro",
+        ]
         self.start(*options, IMAGE, "rondache-invalidator", "run", "--config=/invalidator.toml")
+
         with connect(node, password="word") as client:
             database.check_invalidation(client)
 
@@ -91,26 +99,41 @@ class Compose(unittest.TestCase):
 
     def settle(self, count):
         admin = f"http://{address('rondache-rondache-1')}:8379"
-        is_whole = lambda: json.loads(fetch(f"{admin}/cluster"))["live_members"] == count and fetch(f"{admin}/healthz")
+
+        def is_whole():
+            return json.loads(fetch(f"{admin}/cluster"))["live_members"] == count and fetch(f"{admin}/healthz")
+
         wait_until(f"{count} nodes have all replicas", is_whole)
 
     def test_cluster_grows_shrinks_and_survives_a_death(self):
         os.environ.update(DOCKER_HOST=f"unix://{CACHE}/podman.socket", PROMETHEUS_IMAGE="localhost/prometheus")
-        start(self.addCleanup, CACHE / "podman.log", "podman", "system", "service", "--time=0", os.environ["DOCKER_HOST"])
-        wait_until("Podman listens", lambda: attempt("podman", "--url", os.environ["DOCKER_HOST"], "ps").returncode == 0)
+        start(
+            self.addCleanup, CACHE / "podman.log", "podman", "system", "service", "--time=0", os.environ["DOCKER_HOST"]
+        )
+        wait_until(
+            "Podman listens", lambda: attempt("podman", "--url", os.environ["DOCKER_HOST"], "ps").returncode == 0
+        )
+
         self.addCleanup(compose, "down", "--volumes", "--timeout=0")
         self.scale(3, "prometheus")
         password = compose("exec", "-T", "rondache", "cat", "/secrets/password")
         self.assertIn("<title>", fetch(f"http://{compose('port', 'rondache', '8379')}/"))
+
         survivors = [address(f"rondache-rondache-{number}") for number in (1, 2)]
         load = Load(lambda: survivors, password)
         self.addCleanup(load.stop)
+
         self.scale(5)
         load.check("five nodes")
-        ready = lambda: json.loads(fetch("http://127.0.0.1:9090/api/v1/query?query=sum(rondache_ready)"))["data"]["result"]
+
+        def ready():
+            return json.loads(fetch("http://127.0.0.1:9090/api/v1/query?query=sum(rondache_ready)"))["data"]["result"]
+
         wait_until("Prometheus has found them", lambda: [series["value"][1] for series in ready()] == ["5"])
+
         self.scale(3)
         load.check("three nodes again")
+
         before = time.monotonic()
         run("podman", "kill", "rondache-rondache-3")
         after = time.monotonic()
@@ -123,9 +146,12 @@ class Compose(unittest.TestCase):
         load.stop()
         with connect(survivors[0], password=password) as client:
             keys = client("DBSIZE")
+
         compose("stop", "rondache")
         run("podman", "start", "rondache-rondache-3")
-        wait_until("it waits", lambda: "meets former members" in attempt("podman", "logs", "rondache-rondache-3").stderr)
+        wait_until(
+            "it waits", lambda: "meets former members" in attempt("podman", "logs", "rondache-rondache-3").stderr
+        )
         self.scale(3)
         with connect(address("rondache-rondache-3"), password=password) as client:
             self.assertEqual(client("DBSIZE"), keys)

@@ -16,8 +16,14 @@ from support import CHART, Load, connect, step, wait_until
 
 # An emulated machine stalls for seconds while it starts a container.
 VALUES = [
-    "image.repository=localhost/rondache", "memory=256Mi", "cpu=100m", "zone.lookUp=true", "auth.users={shop on >word}",
-    "config.suspicion-timeout=20s", "config.probe-interval=2s", "config.request-deadline=60s",
+    "image.repository=localhost/rondache",
+    "memory=256Mi",
+    "cpu=100m",
+    "zone.lookUp=true",
+    "auth.users={shop on >word}",
+    "config.suspicion-timeout=20s",
+    "config.probe-interval=2s",
+    "config.request-deadline=60s",
 ]
 WRITING_S = int(os.environ.get("TEST_SECONDS", 180))
 
@@ -25,7 +31,9 @@ WRITING_S = int(os.environ.get("TEST_SECONDS", 180))
 class Kubelet(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        machine.need_root(*kubernetes.PROGRAMS, "kubelet", "qemu-system-x86_64", "podman", "mmdebstrap", "dnsmasq", "psql")
+        machine.need_root(
+            *kubernetes.PROGRAMS, "kubelet", "qemu-system-x86_64", "podman", "mmdebstrap", "dnsmasq", "psql"
+        )
         root = kubernetes.prepare_guest()
         machine.isolate()
         kubernetes.start_control_plane(cls.addClassCleanup)
@@ -45,7 +53,12 @@ class Kubelet(unittest.TestCase):
     def settle(self, nodes):
         kubectl("rollout", "status", "statefulset/rondache", "--timeout=20m", timeout=1260)
         wait_until(f"{nodes} pods are left", lambda: len(self.endpoints.of("rondache-nodes")) == nodes, 600)
-        is_whole = lambda: self.status()["live_members"] == nodes and all(fetch(f"http://{host}:8379/healthz") for host in self.hosts())
+
+        def is_whole():
+            return self.status()["live_members"] == nodes and all(
+                fetch(f"http://{host}:8379/healthz") for host in self.hosts()
+            )
+
         wait_until("all slots have their replicas", lambda: len(self.hosts()) == nodes and is_whole(), 600, pause=2)
 
     def password(self):
@@ -69,12 +82,21 @@ class Kubelet(unittest.TestCase):
     def test_invalidator_deletes_the_key_of_a_changed_row(self):
         database.start(self.addCleanup)
         kubectl("create", "secret", "generic", "postgres", f"--from-literal=password={database.PASSWORD}")
-        self.deploy("invalidator.enabled=true", "invalidator.secret=postgres", f"invalidator.config={database.config(kubernetes.API)}")
+        self.deploy(
+            "invalidator.enabled=true",
+            "invalidator.secret=postgres",
+            f"invalidator.config={database.config(kubernetes.API)}",
+        )
+
         with connect(self.hosts()[0], password=self.password()) as client:
             database.check_invalidation(client)
 
     def test_no_request_fails_while_the_cluster_changes(self):
-        step(kubectl("exec", "rondache-0", "--container=rondache", "--", "rondache", "status", "--node=/run/rondache/socket"))
+        step(
+            kubectl(
+                "exec", "rondache-0", "--container=rondache", "--", "rondache", "status", "--node=/run/rondache/socket"
+            )
+        )
         old = self.password()
         load = Load(self.hosts, old)
         self.addCleanup(load.stop)
@@ -83,15 +105,18 @@ class Kubelet(unittest.TestCase):
             kubectl("scale", "statefulset/rondache", f"--replicas={nodes}")
             self.settle(nodes)
             load.check(f"{nodes} nodes")
+
         kubectl("rollout", "restart", "statefulset/rondache")
         self.settle(3)
         load.check("restarted")
+
         kubectl("delete", "pod", "rondache-1")
         self.settle(3)
         load.check("a pod deleted")
 
         self.deploy("auth.secondPassword=new")
         self.assertEqual((self.accepts(old), self.accepts("new")), ({True}, {True}))
+
         load.password = "new"
         self.deploy("auth.password=new")
         wait_until("no node accepts the old password", lambda: self.accepts(old) == {False})
@@ -110,20 +135,26 @@ class Kubelet(unittest.TestCase):
         try:
             self.fill(self.password())
         except OSError:
-            step(kubectl("describe", "pods") + "".join(kubectl("logs", f"rondache-{at}", "--container=rondache") for at in range(3)))
+            step(
+                kubectl("describe", "pods")
+                + "".join(kubectl("logs", f"rondache-{at}", "--container=rondache") for at in range(3))
+            )
             raise
+
         states = [state for pod in get("pods")["items"] for state in pod["status"]["containerStatuses"]]
         self.assertEqual([(state["restartCount"], state["ready"]) for state in states], [(0, True)] * 3, states)
 
     def fill(self, password):
         """Writes values whose size changes whenever about as much as the cluster holds was written."""
-        written, deadline = 0, time.monotonic() + WRITING_S
+        written = 0
+        deadline = time.monotonic() + WRITING_S
         with connect(self.hosts()[0], password=password) as client:
             while time.monotonic() < deadline or written < 1_000_000_000:
                 size = [30_000, 2_000, 300_000, 8_000, 100_000][written // 200_000_000 % 5]
                 pairs = [(f"fill:{random.getrandbits(64)}", bytes(size)) for _ in range(1_000_000 // size)]
                 client("MSET", *(word for pair in pairs for word in pair))
                 written += size * len(pairs)
+
         metrics = dict(line.rsplit(" ", 1) for line in fetch(f"http://{self.hosts()[0]}:8379/metrics").splitlines())
         step(f"{written >> 20} MiB written; resident: {int(metrics['rondache_memory_resident_bytes']) >> 20} MiB")
         self.assertGreater(int(metrics["rondache_keys_evicted_total"]), 0)

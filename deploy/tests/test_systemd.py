@@ -20,15 +20,23 @@ class Service(unittest.TestCase):
         self.program = machine.packaged() / "rondache"
         [package] = PACKAGES.glob(f"*_{run('dpkg', '--print-architecture')}.deb")
         run("cp", package, self.root / "root/rondache.deb")
+
         machine.isolate()
         options = ["--boot", "--register=no", "--keep-unit", "--directory", self.root]
         nspawn = start(self.addCleanup, CACHE / "systemd.log", "systemd-nspawn", *options)
         self.addCleanup(lambda: (nspawn.terminate(), nspawn.wait(120)))
+
         children = Path(f"/proc/{nspawn.pid}/task/{nspawn.pid}/children").read_text
-        is_systemd = lambda pid: Path(f"/proc/{pid}/comm").read_text() == "systemd\n"
+
+        def is_systemd(pid):
+            return Path(f"/proc/{pid}/comm").read_text() == "systemd\n"
+
         [first] = wait_until("systemd runs", lambda: list(filter(is_systemd, children().split())))
         self.inside = ["nsenter", "--target", first, "--all", "sh", "-ec"]
-        state = lambda: attempt(*self.inside, "systemctl is-system-running").stdout.strip()
+
+        def state():
+            return attempt(*self.inside, "systemctl is-system-running").stdout.strip()
+
         wait_until("it has booted", lambda: state() in ("running", "degraded"))
 
     def shell(self, line):
@@ -42,6 +50,7 @@ class Service(unittest.TestCase):
         self.boot()
         self.shell("dpkg --install /root/rondache.deb && systemctl enable --now rondache")
         self.assertIn("--maxmemory", self.shell("man rondache"))
+
         exposure = re.search(r"exposure level.*: ([\d.]+)", self.shell("systemd-analyze security rondache"))[1]
         step(f"started; exposure {exposure}")
         self.assertLessEqual(float(exposure), 2.0)
@@ -53,13 +62,18 @@ class Service(unittest.TestCase):
 
         self.shell(f"sed -i 's/^#maxmemory/maxmemory/' {CONFIG} && systemctl reload rondache")
         wait_until("the reload applies", lambda: maxmemory() == str(2 << 30))
-        self.assertNotEqual(attempt(*self.inside, f"echo 'colour = 1' >>{CONFIG}; systemctl reload rondache").returncode, 0)
+
+        self.assertNotEqual(
+            attempt(*self.inside, f"echo 'colour = 1' >>{CONFIG}; systemctl reload rondache").returncode, 0
+        )
         self.assertEqual(maxmemory(), str(2 << 30))
         self.shell(f"sed -i /colour/d {CONFIG}")
 
         database.start(self.addCleanup)
         (self.root / "etc/rondache/invalidator.toml").write_text(database.config("127.0.0.1"))
-        (self.root / "etc/rondache/invalidator.env").write_text(f"PGPASSWORD={database.PASSWORD}\nREDISCLI_AUTH={password}\n")
+        (self.root / "etc/rondache/invalidator.env").write_text(
+            f"PGPASSWORD={database.PASSWORD}\nREDISCLI_AUTH={password}\n"
+        )
         self.shell("chmod 600 /etc/rondache/invalidator.env && systemctl enable --now rondache-invalidator")
         with connect("127.0.0.1", password=password) as client:
             database.check_invalidation(client)
@@ -70,22 +84,32 @@ class Service(unittest.TestCase):
         secrets = [f"--requirepass={password}", f"--cluster-secret-file={self.root}/etc/rondache/cluster-secret"]
         options = ["--port=6380", "--join=127.0.0.1", f"--dir={self.root}/root"]
         start(self.addCleanup, CACHE / "beside.log", self.program, *options, *secrets)
-        wait_until("both are members", lambda: "live members: 2; healthy" == self.property("StatusText"))
+        wait_until("both are members", lambda: self.property("StatusText") == "live members: 2; healthy")
+
         load = Load(lambda: ["127.0.0.1"], password, port=6380)
         self.addCleanup(load.stop)
         wait_until("there are keys", lambda: len(load.written) > 100)
+
         self.shell("systemctl stop rondache")
         self.assertEqual(self.property("Result"), "success")
         load.check("stopped")
+
         self.shell("systemctl start rondache")
         load.check("started again")
         load.stop()
 
-        frozen, began = self.property("MainPID"), time.monotonic()
+        frozen = self.property("MainPID")
+        began = time.monotonic()
         self.shell(f"kill -STOP {frozen}")
-        wait_until("it is replaced", lambda: self.property("MainPID") not in (frozen, "0") and self.property("SubState") == "running")
+        wait_until(
+            "it is replaced",
+            lambda: self.property("MainPID") not in (frozen, "0") and self.property("SubState") == "running",
+        )
         step(f"the watchdog has replaced a frozen node after {time.monotonic() - began:.0f} s")
-        self.shell("dpkg --purge rondache && test ! -e /etc/rondache/password && ! systemctl is-active rondache-invalidator")
+
+        self.shell(
+            "dpkg --purge rondache && test ! -e /etc/rondache/password && ! systemctl is-active rondache-invalidator"
+        )
         self.assertEqual(self.property("ActiveState"), "inactive")
 
 

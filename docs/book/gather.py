@@ -25,9 +25,11 @@ def relink(page, text, appendix):
     def replace(link):
         if not link["file"]:
             return link[0]
+
         file = (page.parent / link["file"]).resolve()
         if file == DOCS / "SUMMARY.md":
             return "toc.html"
+
         if not file.is_relative_to(DOCS) and file not in pages():
             if (kind := mimetypes.guess_type(file)[0] or "").startswith("image/"):
                 return f"data:{kind};base64,{base64.b64encode(file.read_bytes()).decode()}"
@@ -47,7 +49,9 @@ def gather(items, appendix):
 def listing(file):
     name = str(file.relative_to(ROOT))
     content = f"# {name}\n\n`````{file.suffix[1:] or 'text'}\n{file.read_text()}`````\n"
-    return {"Chapter": {"name": name, "content": content, "path": name_in_book(file), "sub_items": [], "parent_names": []}}
+    return {
+        "Chapter": {"name": name, "content": content, "path": name_in_book(file), "sub_items": [], "parent_names": []}
+    }
 
 
 # mdBook first asks, by arguments, whether its renderer is supported.

@@ -9,7 +9,9 @@ from pykit import ROOT
 
 DOCS = ROOT / "docs"
 
-BLOCK = re.compile(r"(?P<marks>(?:^ *<!--.*-->\n)*)^(?P<indent> *)```(?P<language>.*)\n(?P<text>(?:.*\n)*?) *```$", re.M)
+BLOCK = re.compile(
+    r"(?P<marks>(?:^ *<!--.*-->\n)*)^(?P<indent> *)```(?P<language>.*)\n(?P<text>(?:.*\n)*?) *```$", re.M
+)
 # A link's target, unless it has a scheme. Code matches first, so that nothing in it is taken for a link.
 LINK = re.compile(r"(?s:```.*?```)|`[^`]*`|(?<=\]\()(?!\w+:)(?P<file>[^)#\s]*)(?P<anchor>#[^)\s]*)?(?=\))")
 
@@ -29,7 +31,10 @@ class Block:
 def links(page):
     """Pairs of a file in the repository and an anchor, which may be empty."""
     found = [link for link in LINK.finditer(page.read_text()) if link["file"] is not None]
-    return [((page.parent / link["file"]).resolve() if link["file"] else page, (link["anchor"] or "#")[1:]) for link in found]
+    return [
+        ((page.parent / link["file"]).resolve() if link["file"] else page, (link["anchor"] or "#")[1:])
+        for link in found
+    ]
 
 
 def pages():
@@ -52,7 +57,12 @@ def blocks(page):
     for found in BLOCK.finditer(text):
         line = text.count("\n", 0, found.start("language")) + 1
         code = re.sub(f"(?m)^{found['indent']}", "", found["text"])
-        yield Block(f"{os.path.relpath(page, ROOT)}:{line}", found["language"], code, re.findall("<!-- (.*) -->", found["marks"]))
+        yield Block(
+            f"{os.path.relpath(page, ROOT)}:{line}",
+            found["language"],
+            code,
+            re.findall("<!-- (.*) -->", found["marks"]),
+        )
 
 
 def commands(block):
@@ -60,6 +70,7 @@ def commands(block):
     if block.language in ("text", "toml", "json", "yaml", "java", "rust", "rust,no_run"):
         return []
     assert block.language in ("", "sh", "console"), f"{block.place}: no test knows the language {block.language}"
+
     text = re.sub(r"\\\n *", "", block.text)
     if text.startswith("$ "):
         return re.findall(r"(?m)^\$ (.*)\n((?:(?!\$ ).*\n)*)", text)

@@ -24,20 +24,25 @@ NEEDS_NODE = re.compile(r"\bredis-cli |\bcurl |\brondache (?!secret|check|comple
 class Shell:
     def __init__(self, folder):
         (folder / "rondache").symlink_to(node_binary("debug"))
+
         # A terminal, because redis-cli prints its replies in another form to a pipe.
         self.terminal, end = pty.openpty()
         env = {"PATH": f"{folder}:{os.environ['PATH']}", "TERM": "dumb", "LC_ALL": "C.UTF-8", "RONDACHE_THREADS": "1"}
         self.bash = subprocess.Popen(["bash"], stdin=subprocess.PIPE, stdout=end, stderr=end, cwd=folder, env=env)
-        self.folder, self.nodes = folder, 0
+        self.folder = folder
+        self.nodes = 0
 
     def type(self, line):
         """Returns the output of a line that must succeed."""
         os.write(self.bash.stdin.fileno(), f'{{ {line}\n}} </dev/null; echo "<exit $?>"\n'.encode())
-        output, deadline = b"", time.monotonic() + PATIENCE_S
+
+        output = b""
+        deadline = time.monotonic() + PATIENCE_S
         while not (end := re.search(rb"<exit (\d+)>\r\n", output)):
             is_readable = select.select([self.terminal], [], [], max(0, deadline - time.monotonic()))[0]
             assert is_readable, f"it has not ended:\n{output.decode()}"
             output += os.read(self.terminal, 65536)
+
         text = output[: end.start()].decode().replace("\r\n", "\n")
         assert end[1] == b"0", f"exit code {int(end[1])}:\n{text}"
         # The reader has the node, and so this notice, in another terminal.
@@ -48,6 +53,7 @@ class Shell:
         log = self.folder / f"{self.nodes}.log"
         log.touch()
         self.type(f"{{ exec {line}\n}} >{log} 2>&1 &")
+
         is_up = f"grep -qE 'accept connections on|serves every key' {log}"
         self.type(f"until {is_up} || ! kill -0 $!; do sleep 0.05; done; cat {log}; {is_up}")
         if address := re.search(r"--listen (\S+):(\d+)", line):
@@ -55,7 +61,9 @@ class Shell:
 
 
 def compare(block, shown, output):
-    words = lambda text: [" ".join(line.split()) for line in text.strip().splitlines()]
+    def words(text):
+        return [" ".join(line.split()) for line in text.strip().splitlines()]
+
     if "figures vary" in block.marks:
         is_equal = {line for line in words(shown) if not re.search(r"\d", line)} <= set(words(output))
     else:
@@ -69,14 +77,17 @@ def play(block, shell):
 
     for line in block.marked("first"):
         shell.type(line)
+
     for line, shown in commands(block):
         line = line.replace("/etc/", f"{shell.folder}/etc/")
         if is_for_developers(line):
             continue
+
         print(f"{block.place}: {line}", flush=True)
         if STARTS_NODE.match(line):
             shell.start_node(line)
             continue
+
         if NEEDS_NODE.search(line) and not shell.nodes:
             shell.start_node("rondache")
         output = shell.type(line)

@@ -48,11 +48,14 @@ def row(*cells):
 
 def syntax(reply):
     argument = pairs(reply)
-    kind, flags = argument["type"], argument.get("flags", [])
+    kind = argument["type"]
+    flags = argument.get("flags", [])
+
     parts = [syntax(part) for part in argument.get("arguments", [])]
     value = {"pure-token": "", "oneof": "|".join(parts), "block": " ".join(parts)}.get(kind, argument["name"])
     if kind == "oneof" and ("optional" not in flags or "token" in argument):
         value = f"({value})"
+
     text = f"{argument.get('token', '')} {value}".strip()
     if "multiple" in flags:
         text += f" [{text if 'multiple_token' in flags else value} …]"
@@ -61,21 +64,29 @@ def syntax(reply):
 
 def commands_page(client):
     infos = {info[0]: info for command in client("COMMAND", "INFO") for info in [command, *command[9]]}
-    commands, groups = pairs(client("COMMAND", "DOCS")), defaultdict(str)
+    commands = pairs(client("COMMAND", "DOCS"))
+    groups = defaultdict(str)
+
     for parent, reply in sorted(commands.items()):
         subcommands = pairs(pairs(reply).get("subcommands", []))
         # A command that only holds subcommands cannot be called alone.
         own = {} if subcommands and infos[parent][1] != -1 else {parent: reply}
+
         for name, docs in sorted((own | subcommands).items()):
-            docs, words = pairs(docs), name.upper().split("|")
+            docs = pairs(docs)
+            words = name.upper().split("|")
             _, arity, _, _, _, _, categories, *_ = infos[name]
             unnamed = ["…"] if abs(arity) > len(words) else []
             call = " ".join(words + ([syntax(argument) for argument in docs.get("arguments", [])] or unnamed))
             summary = docs["summary"] + (f" Deprecated: use {docs['replaced_by']}." if "replaced_by" in docs else "")
+
             group = pairs(reply)["group"].replace("-", " ").capitalize()
             groups[group] += row(f"`{call}`", summary, " ".join(acl[1:] for acl in categories))
+
     contents = " · ".join(f"[{group}](#{group.lower().replace(' ', '-')})" for group in sorted(groups))
-    tables = [f"\n## {group}\n\n| command | meaning | ACL |\n|---|---|---|\n{rows}" for group, rows in sorted(groups.items())]
+    tables = [
+        f"\n## {group}\n\n| command | meaning | ACL |\n|---|---|---|\n{rows}" for group, rows in sorted(groups.items())
+    ]
     return COMMANDS.format(count=len(commands)) + contents + "\n" + "".join(tables)
 
 
@@ -87,8 +98,12 @@ def families(text):
 
 
 def metrics_page(text):
-    code = lambda names: ", ".join(f"`{name}`" for name in names or [])
-    return METRICS + "".join(row(code([name]), kind, code(labels), help) for name, kind, help, labels in sorted(families(text)))
+    def code(names):
+        return ", ".join(f"`{name}`" for name in names or [])
+
+    return METRICS + "".join(
+        row(code([name]), kind, code(labels), help) for name, kind, help, labels in sorted(families(text))
+    )
 
 
 class Reference(unittest.TestCase):
@@ -102,7 +117,10 @@ class Reference(unittest.TestCase):
     def compare(self, name, text):
         if os.environ.get("UPDATE_DOCS") == "1":
             (DOCS / name).write_text(NOTE + text)
-        changes = "".join(difflib.unified_diff((DOCS / name).read_text().splitlines(True), (NOTE + text).splitlines(True), n=0))
+
+        changes = "".join(
+            difflib.unified_diff((DOCS / name).read_text().splitlines(True), (NOTE + text).splitlines(True), n=0)
+        )
         self.assertTrue(changes == "", f"{name} is stale: run this test with UPDATE_DOCS=1\n{changes}")
 
     def test_reference_of_commands_is_current(self):
@@ -112,7 +130,13 @@ class Reference(unittest.TestCase):
     def test_reference_of_metrics_is_current(self):
         need("openssl")
         make_certificate(key := self.folder / "key", certificate := self.folder / "certificate")
-        tls = ["--tls-listen=127.0.0.1:0", f"--tls-cert-file={certificate}", f"--tls-key-file={key}", "--tls-auth-clients=no"]
+        tls = [
+            "--tls-listen=127.0.0.1:0",
+            f"--tls-cert-file={certificate}",
+            f"--tls-key-file={key}",
+            "--tls-auth-clients=no",
+        ]
+
         node = self.start_node("--shield-rules=page:", *tls)
         client = self.enterContext(node.client())
         self.start_node(f"--join={node.address}")
@@ -125,10 +149,14 @@ class Reference(unittest.TestCase):
             text = fetch(f"http://127.0.0.1:{node.admin_port}/metrics")
             if empty := [name for name, *_, labels in families(text) if labels is None]:
                 raise OSError(f"no series: {empty}")
+
             # This one appears when the second node has reported its memory.
             return "rondache_cluster_headroom_bytes" in text and text
 
         page = metrics_page(wait_for("every metric has a series", complete_metrics, 30, pause=0.2, despite=OSError))
         self.compare("metrics.md", page)
-        for name in re.findall(r"(?<!:)rondache_(?!invalidator_)\w+", (ROOT / "deploy/monitoring/alerts.yaml").read_text()):
+
+        for name in re.findall(
+            r"(?<!:)rondache_(?!invalidator_)\w+", (ROOT / "deploy/monitoring/alerts.yaml").read_text()
+        ):
             self.assertIn(f"`{name.removesuffix('_bucket')}`", page)

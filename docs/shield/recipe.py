@@ -5,7 +5,9 @@ import time
 async def remember(redis, key, ttl_seconds, load):
     """Returns the cached value of a key. If a new one is needed, one caller of all processes calls `load`.
     `redis` is a client of redis.asyncio. `load` returns bytes, or None if there is no such value."""
-    give_up_at, pause, has_waited = time.monotonic() + 30, 0.005, False
+    give_up_at = time.monotonic() + 30
+    pause = 0.005
+    has_waited = False
     while True:  # WAIT 0: a wait in the node would occupy a connection of the pool.
         old, token, ms = await redis.execute_command("FETCH", key, "WAIT", 0)
         if token is not None:
@@ -16,6 +18,7 @@ async def remember(redis, key, ttl_seconds, load):
             return await load()
         await asyncio.sleep(pause := min(2 * pause, 0.2))
         has_waited = True
+
     # Other callers wait for this load, so it goes on if its own caller is cancelled.
     return await asyncio.shield(load_and_fill(redis, key, ttl_seconds, load, token, has_waited))
 

@@ -12,7 +12,8 @@ from django.conf import settings
 
 import tags
 
-HOUR, URL = 3600, os.environ["CACHE_URL"]
+HOUR = 3600
+URL = os.environ["CACHE_URL"]
 settings.configure(
     ROOT_URLCONF=__name__,
     ALLOWED_HOSTS=["*"],
@@ -68,7 +69,7 @@ def row(request, id):
 
 
 def paged_list(request, id):
-    return cached(f"list:{id}:{version('posts')}", Post.objects.order_by("id").values("title")[10 * id - 10:10 * id])
+    return cached(f"list:{id}:{version('posts')}", Post.objects.order_by("id").values("title")[10 * id - 10 : 10 * id])
 
 
 def join(request, id):
@@ -83,7 +84,9 @@ def hashed_query(request, id):
 
 
 def whole_page(request, id):
-    render = lambda request: text(str(list(Post.objects.filter(id=id).values("title", "author__name"))))
+    def render(request):
+        return text(str(list(Post.objects.filter(id=id).values("title", "author__name"))))
+
     return cache_page(HOUR, key_prefix=version(f"post:{id}", "authors"))(render)(request)
 
 

@@ -18,6 +18,7 @@ def stamp(call, tag, ttl):
             if left_ms < 1000 * ttl:
                 call("EXPIRE", key, 2 * ttl, "GT")
             return value
+
     # Nobody will find a value that is stored under this one.
     return secrets.token_bytes(8)
 

@@ -13,8 +13,8 @@ import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
-from stage import BUILD, NODE_CONFIG, PATIENCE_S, Instance, PageError, Visitor, count_logins, report, stampede
 from pykit import Client, Cluster, Process, wait_for
+from stage import BUILD, NODE_CONFIG, PATIENCE_S, Instance, PageError, Visitor, count_logins, report, stampede
 
 # A slow machine must not make a node count as dead, end a lease, or fail a command.
 NODE_FLAGS = [NODE_CONFIG, "--threads=1", "--suspicion-timeout=4s"]

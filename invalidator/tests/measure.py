@@ -27,6 +27,7 @@ def start(stack):
 
 def latency(stack):
     start(stack)
+
     times_ms = []
     with stack.sql.connect() as connection:
         for row in range(2000):
@@ -37,6 +38,7 @@ def latency(stack):
                 pass
             times_ms.append((time.monotonic() - began) * 1000)
             time.sleep(0.002)
+
     times_ms.sort()
     print(f"from sending the statement to the missing key: p50 {times_ms[1000]:.1f} ms, p99 {times_ms[1980]:.1f} ms")
 
@@ -44,9 +46,11 @@ def latency(stack):
 def bulk(stack, rows=5_000_000):
     pid = start(stack).pid
     position = stack.sql(f"INSERT INTO items SELECT generate_series(1, {rows})", "SELECT pg_current_wal_flush_lsn()")
+
     began = time.monotonic()
     wait_for("all rows are confirmed", lambda: stack.sql.has_confirmed(position), seconds=3600, pause=0.5)
     rate = rows / (time.monotonic() - began)
+
     peak_mb = status_field(pid, "VmHWM") * 1024 / 1e6
     cpu_s = sum(map(int, Path(f"/proc/{pid}/stat").read_text().split()[13:15])) / os.sysconf("SC_CLK_TCK")
     print(f"{rows} rows, from commit to confirmation: {rate:.0f} a second, {peak_mb:.0f} MB, {cpu_s:.0f} s of CPU")

@@ -27,15 +27,31 @@ def persist(server, statement):
 
 class Races:
     def __init__(self, stack):
-        self.stack, self.rows = stack.begin(nodes=3, recovery_min_apply_delay="300ms"), range(0)
+        self.stack = stack.begin(nodes=3, recovery_min_apply_delay="300ms")
+        self.rows = range(0)
         for cache in ("rule", "both"):
             assert stack.cache("SHIELD", "SET", f"{cache}:", "LEASE", f"{LEASE_S}s") == "OK"
-        stack.sql("CREATE TABLE items (id int PRIMARY KEY, value text)", "INSERT INTO items SELECT generate_series(0, 60000), 'old'")
+
+        stack.sql(
+            "CREATE TABLE items (id int PRIMARY KEY, value text)",
+            "INSERT INTO items SELECT generate_series(0, 60000), 'old'",
+        )
         self.standby = Postgres(stack, stack.sql, recovery_min_apply_delay="300ms")
-        stack.configure({"items": ["invalidator:{id}", "both:{id}", "tag:{id}"]}, hosts=[self.standby.host, stack.sql.host])
+
+        stack.configure(
+            {"items": ["invalidator:{id}", "both:{id}", "tag:{id}"]}, hosts=[self.standby.host, stack.sql.host]
+        )
         stack.mend()
         self.invalidator = stack.start()
-        self.faults = [self.no_fault, self.invalidator_is_killed, self.postgres_restarts, self.slot_is_dropped, self.switchover, self.node_dies]
+
+        self.faults = [
+            self.no_fault,
+            self.invalidator_is_killed,
+            self.postgres_restarts,
+            self.slot_is_dropped,
+            self.switchover,
+            self.node_dies,
+        ]
 
     def no_fault(self):
         pass
@@ -64,11 +80,15 @@ class Races:
         self.stack.cluster.kill(self.stack.cluster.nodes[-1])
 
     def race(self, first):
-        rng, client = random.Random(first), self.stack.cluster.nodes[0].client()
+        rng = random.Random(first)
+        client = self.stack.cluster.nodes[0].client()
         keys = [f"{cache}:{row}" for cache in CACHES for row in range(first, first + GROUP)]
 
         def write():
-            persist(lambda: self.stack.sql, f"UPDATE items SET value = 'new' WHERE id BETWEEN {first} AND {first + GROUP - 1}")
+            persist(
+                lambda: self.stack.sql,
+                f"UPDATE items SET value = 'new' WHERE id BETWEEN {first} AND {first + GROUP - 1}",
+            )
             if rng.random() > 0.25:
                 client("DEL", *keys)
 
@@ -77,12 +97,15 @@ class Races:
         else:
             write()
             time.sleep(rng.uniform(0, 0.6))
+
         began = time.monotonic()
         missed = [key for key, value in zip(keys, client.all(("GET", key) for key in keys)) if value is None]
         page = self.page(client, first)
         value = persist(lambda: self.standby, f"SELECT value FROM items WHERE id = {first}")
+
         if reader_is_first:
             write()
+
         time.sleep(1.6 if rng.random() < 0.1 else rng.uniform(0, 0.05))
         client("SET", page, value, "EX", 3600)
         # No rule covers a load that outlasts its LEASE, as one may on a busy machine.
@@ -94,12 +117,14 @@ class Races:
         self.rows = range(self.rows.stop, self.rows.stop + count)
         for cache in CACHES:
             self.stack.cache.all(("SET", f"{cache}:{row}", "old", "EX", 3600) for row in self.rows)
+
         with ThreadPoolExecutor(min(40, count // 100)) as pool:
             groups = [pool.submit(self.race, first) for first in self.rows[::GROUP]]
             groups[len(groups) // 3].result()
             fault()
             for group in groups:
                 group.result()
+
         self.stack.sql.await_confirmation()
 
     def wrong(self, cache):

@@ -37,10 +37,12 @@ class Postgres:
     blank = None
 
     def __init__(self, stack, primary=None, **settings):
-        self.folder, self.port = Path(stack.enter_context(tempfile.TemporaryDirectory())), stack.enter_context(reserved_port())
+        self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.port = stack.enter_context(reserved_port())
         self.host = f"127.0.0.1:{self.port}"
         if OWNER:
             shutil.chown(self.folder, OWNER)
+
         if primary:
             self.run(BIN / "pg_basebackup", "-D.", "-RN", "-cfast", "-h127.0.0.1", f"-p{primary.port}", "-Upostgres")
         elif self.blank:
@@ -51,18 +53,35 @@ class Postgres:
             (self.folder / "pg_hba.conf").write_text(rules)
             Postgres.blank = tempfile.TemporaryDirectory()
             run("cp", "-aT", self.folder, self.blank.name)
-        defaults = dict(port=self.port, listen_addresses="127.0.0.1", unix_socket_directories="", fsync="off",
-                        wal_level="logical", max_slot_wal_keep_size="10GB", wal_keep_size="64MB",
-                        wal_retrieve_retry_interval="200ms")
+
+        defaults = dict(
+            port=self.port,
+            listen_addresses="127.0.0.1",
+            unix_socket_directories="",
+            fsync="off",
+            wal_level="logical",
+            max_slot_wal_keep_size="10GB",
+            wal_keep_size="64MB",
+            wal_retrieve_retry_interval="200ms",
+        )
         settings = defaults | settings
-        (self.folder / "postgresql.conf").write_text("".join(f"{name} = '{value}'\n" for name, value in settings.items()))
+        (self.folder / "postgresql.conf").write_text(
+            "".join(f"{name} = '{value}'\n" for name, value in settings.items())
+        )
+
         self.control("start")
         stack.callback(self.control, "stop", "-mimmediate")
 
     def run(self, *words):
         # The user needs this capability if the programs are in a folder that only root may enter.
         caps = "+dac_read_search"
-        as_owner = ["setpriv", f"--reuid={OWNER}", f"--inh-caps={caps}", f"--ambient-caps={caps}", "--securebits=+no_setuid_fixup"]
+        as_owner = [
+            "setpriv",
+            f"--reuid={OWNER}",
+            f"--inh-caps={caps}",
+            f"--ambient-caps={caps}",
+            "--securebits=+no_setuid_fixup",
+        ]
         run(*(as_owner if OWNER else []), *words, cwd=self.folder, timeout=120)
 
     def control(self, *words):
@@ -86,8 +105,11 @@ class Postgres:
         """A switchover, after which this server is the standby."""
         self.control("stop", "-mfast")
         standby.control("promote")
+
         (self.folder / "standby.signal").touch()
-        (self.folder / "postgresql.auto.conf").write_text(f"primary_conninfo = 'host=127.0.0.1 port={standby.port} user=postgres'")
+        (self.folder / "postgresql.auto.conf").write_text(
+            f"primary_conninfo = 'host=127.0.0.1 port={standby.port} user=postgres'"
+        )
         self.control("start")
 
     def set(self, name, value):
@@ -109,7 +131,9 @@ class Invalidator(Process):
         stack.push(self)
 
     def says(self, words, times=1):
-        has_said = lambda: self.log.read_text().count(words) >= times
+        def has_said():
+            return self.log.read_text().count(words) >= times
+
         with contextlib.suppress(AssertionError):
             wait_for(words, lambda: has_said() or self.poll() is not None)
         assert has_said(), f"{words!r} is missing in:\n{self.log.read_text()}"
@@ -133,9 +157,14 @@ class Stack(contextlib.ExitStack):
         """Each table has a list of templates, whose prefixes end at their first colon."""
         settings = dict(hosts=[self.sql.host], user="invalidator", database="postgres") | settings
         cache = dict(nodes=[node.address for node in self.cluster.nodes]) | dict(cache)
-        prefix = lambda key: (key["key"] if isinstance(key, dict) else key).split(":")[0] + ":"
+
+        def prefix(key):
+            return (key["key"] if isinstance(key, dict) else key).split(":")[0] + ":"
+
         text = f"postgres = {toml(settings)}\ncache = {toml(cache)}\n[tables]\n"
-        text += "".join(f"{name} = {toml(dict(keys=keys, prefixes=list(map(prefix, keys))))}\n" for name, keys in tables.items())
+        text += "".join(
+            f"{name} = {toml(dict(keys=keys, prefixes=list(map(prefix, keys))))}\n" for name, keys in tables.items()
+        )
         (self.folder / "invalidator.toml").write_text(text)
 
     def options(self, **variables):

@@ -9,7 +9,11 @@ PORTS = [int(port) for port in sys.argv[1:]]
 BACKENDS = ["django_redis.cache.RedisCache", "django.core.cache.backends.redis.RedisCache"]
 settings.configure(
     CACHES={
-        f"{port}:{backend}": {"BACKEND": backend, "LOCATION": f"redis://127.0.0.1:{port}/0", "KEY_PREFIX": f"{port}:{backend}"}
+        f"{port}:{backend}": {
+            "BACKEND": backend,
+            "LOCATION": f"redis://127.0.0.1:{port}/0",
+            "KEY_PREFIX": f"{port}:{backend}",
+        }
         for port in PORTS
         for backend in BACKENDS
     }
@@ -24,9 +28,11 @@ def use_cache(cache):
     # One transaction over many slots.
     cache.set_many(values, timeout=60)
     assert cache.get_many(values) == values
+
     assert cache.get_or_set("visits", lambda: 5) == 5
     assert cache.incr("visits") == 6
     assert cache.add("once", 1, 60) and not cache.add("once", 2, 60)
+
     cache.delete_many(values)
     assert cache.get_many(values) == {}
 

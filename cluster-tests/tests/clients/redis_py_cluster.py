@@ -7,7 +7,8 @@ import unittest
 import redis
 from redis.cluster import RedisCluster
 
-PROTOCOL, PORTS = int(sys.argv[1]), [int(port) for port in sys.argv[2:]]
+PROTOCOL = int(sys.argv[1])
+PORTS = [int(port) for port in sys.argv[2:]]
 WAIT_S = 20
 
 
@@ -24,7 +25,9 @@ class Cluster(unittest.TestCase):
     def test_every_redirect_port_leads_to_all(self):
         for seed in [port + 1000 for port in PORTS]:
             with cluster(seed) as c:
-                self.assertEqual(sorted(node.port for node in c.get_primaries()), [port + 1000 for port in sorted(PORTS)])
+                self.assertEqual(
+                    sorted(node.port for node in c.get_primaries()), [port + 1000 for port in sorted(PORTS)]
+                )
                 self.assertEqual(len(c.nodes_manager.slots_cache), 16384)
                 self.assertTrue(c.set("seed", seed))
                 self.assertEqual(c.get("seed"), str(seed))
@@ -33,10 +36,12 @@ class Cluster(unittest.TestCase):
         for number in range(1000):
             self.assertTrue(self.c.set(f"key:{number}", number))
         self.assertEqual([self.c.get(f"key:{number}") for number in range(1000)], [str(n) for n in range(1000)])
+
         everywhere = {"target_nodes": RedisCluster.PRIMARIES}
         self.assertEqual(self.c.dbsize(**everywhere), 1000)
         self.assertEqual(len(self.c.keys("key:*", **everywhere)), 1000)
         self.assertEqual(len(set(self.c.scan_iter("key:*", count=100))), 1000)
+
         plain = redis.Redis(port=PORTS[1], decode_responses=True)
         self.assertEqual(plain.dbsize(), 1000)
         plain.close()
@@ -80,6 +85,7 @@ class Cluster(unittest.TestCase):
                 self.assertIn(error.port, [port + 1000 for port in PORTS[1:]])
                 moved += 1
         self.assertGreater(moved, 0)
+
         with self.assertRaises(redis.exceptions.ClusterCrossSlotError):
             node.mget("a", "b", "c")
         node.close()
@@ -90,6 +96,7 @@ class Cluster(unittest.TestCase):
         for channel in channels:
             listener.ssubscribe(channel)
             self.assertEqual(self.next_of(listener, "ssubscribe")["type"], "ssubscribe")
+
         for channel in channels:
             self.c.spublish(channel, "hello")
             message = self.next_of(listener, "smessage")
@@ -125,6 +132,7 @@ class Cluster(unittest.TestCase):
             self.assertEqual(len(self.c.execute_command("CLUSTER SHARDS", **of_node)), 3)
             self.assertEqual(len(self.c.cluster_myid(node)), 40)
             self.assertEqual(self.c.info("cluster", **of_node)["cluster_enabled"], 1)
+
         self.c.set("foo", "1")
         self.assertEqual(self.c.cluster_countkeysinslot(12182), 1)
         self.assertEqual(self.c.cluster_get_keys_in_slot(12182, 10), ["foo"])

@@ -1,4 +1,4 @@
-"""Users of plain redis-py with default settings on the main ports of the survivors, while another node dies: PORT PORT …
+"""Users of plain redis-py with default settings on the main ports of the survivors, while another node dies: PORT …
 
 Prints "running" when all have work behind them; reads a line when the node has died and the others have settled; then
 works on for a while and reports.
@@ -15,7 +15,10 @@ THREADS_PER_PORT = 4
 ROUNDS = 20
 COUNTERS = ["one", "two", "three", "four"]
 
-errors, slowest, rounds, lock = [], (0.0, 0), {}, threading.Lock()
+errors = []
+slowest = (0.0, 0)
+rounds = {}
+lock = threading.Lock()
 may_stop = threading.Event()
 
 
@@ -32,11 +35,13 @@ def one_round(r, me, number):
     yield lambda: r.mset({f"{me}:m:{other}": number for other in range(20)})
     yield lambda: r.pipeline().incr(tag + "a").incr(tag + "b").execute()
     yield lambda: r.pipeline(transaction=False).incr(tag + "a").get(f"{me}:0").execute()
+
     # A transaction over several slots, with a queue that is written last.
     counters = r.pipeline()
     for name in COUNTERS:
         counters.incr(f"{me}:{name}")
     yield counters.rpush(f"{me}:queue", number).execute
+
     yield lambda: r.delete(key, tag + "l", tag + "z")
     yield lambda: list(r.scan_iter(match=f"{me}:*", count=1000))
     yield lambda: r.dbsize()
@@ -44,7 +49,8 @@ def one_round(r, me, number):
 
 def work(port, me):
     global slowest
-    r, number = redis.Redis(port=port), 0
+    r = redis.Redis(port=port)
+    number = 0
     left = ROUNDS
     while left:
         for place, call in enumerate(one_round(r, me, number)):
@@ -56,27 +62,36 @@ def work(port, me):
                     errors.append(repr(error))
             with lock:
                 slowest = max(slowest, (time.monotonic() - began, place))
+
         number += 1
         rounds[me] = number
         left -= may_stop.is_set()
 
 
 threads = [
-    threading.Thread(target=work, args=(port, f"{port}:{number}")) for port in PORTS for number in range(THREADS_PER_PORT)
+    threading.Thread(target=work, args=(port, f"{port}:{number}"))
+    for port in PORTS
+    for number in range(THREADS_PER_PORT)
 ]
 for thread in threads:
     thread.start()
 while len(rounds) < len(threads) or min(rounds.values()) < ROUNDS:
     threads[0].join(timeout=0.01)
+
 print("running")
 sys.stdin.readline()
 may_stop.set()
 for thread in threads:
     thread.join()
+
 # The node that died may have taken the last increments with it, but none may have run twice.
 for me, number in rounds.items():
     counts = [int(count or 0) for count in redis.Redis(port=PORTS[0]).mget([f"{me}:{name}" for name in COUNTERS])]
     if max(counts) > number:
         errors.append(f"{number} rounds counted as {counts}")
-print(f"{sum(rounds.values())} rounds, {len(errors)} errors, slowest {slowest[0]:.3f} s (call {slowest[1]}); first errors: {errors[:3]}")
+
+print(
+    f"{sum(rounds.values())} rounds, {len(errors)} errors, "
+    f"slowest {slowest[0]:.3f} s (call {slowest[1]}); first errors: {errors[:3]}"
+)
 sys.exit(bool(errors))

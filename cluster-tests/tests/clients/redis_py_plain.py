@@ -9,7 +9,8 @@ import unittest
 
 import redis
 
-PROTOCOL, PORTS = int(sys.argv[1]), [int(port) for port in sys.argv[2:]]
+PROTOCOL = int(sys.argv[1])
+PORTS = [int(port) for port in sys.argv[2:]]
 WAIT_S = 20
 
 
@@ -39,15 +40,20 @@ class AnyNode(unittest.TestCase):
                 self.assertGreater(reader.ttl(key + "s"), 90)
                 self.assertEqual(reader.incrby(key + "n", 41), 41)
                 self.assertEqual(writer.incr(key + "n"), 42)
+
                 self.assertEqual(writer.hset(key + "h", mapping={"a": 1, "b": 2}), 2)
                 self.assertEqual(reader.hgetall(key + "h"), {"a": "1", "b": "2"})
+
                 self.assertEqual(writer.rpush(key + "l", "x", "y"), 2)
                 self.assertEqual(reader.lrange(key + "l", 0, -1), ["x", "y"])
+
                 self.assertEqual(writer.zadd(key + "z", {"m": 1.5, "n": 2}), 2)
                 pairs = [tuple(pair) for pair in reader.zrange(key + "z", 0, -1, withscores=True)]
                 self.assertEqual(pairs, [("m", 1.5), ("n", 2.0)])
+
                 self.assertEqual(writer.sadd(key + "set", "m"), 1)
                 self.assertEqual(reader.smembers(key + "set"), {"m"})
+
                 self.assertEqual(reader.delete(key + "s", key + "h", key + "none"), 2)
 
     def test_a_pipeline_over_all_nodes_answers_in_order(self):
@@ -57,6 +63,7 @@ class AnyNode(unittest.TestCase):
                 pipe.set(self.key(str(number)), number)
                 pipe.get(self.key(str(number)))
             pipe.lpush(self.key("0"), "x")
+
             replies = pipe.execute(raise_on_error=False)
             self.assertEqual(replies[:1000:2], [True] * 500)
             self.assertEqual(replies[1:1000:2], [str(number) for number in range(500)])
@@ -94,6 +101,7 @@ class AnyNode(unittest.TestCase):
                     with self.assertRaises(redis.WatchError):
                         pipe.execute()
                     self.assertEqual(mine.get(key), "theirs")
+
                 with mine.pipeline() as pipe:
                     pipe.watch(key)
                     pipe.multi()
@@ -103,7 +111,8 @@ class AnyNode(unittest.TestCase):
     def test_a_blocking_pop_gets_what_is_pushed_through_another_node(self):
         for number in range(6):
             for mine, other in self.pairs():
-                key, popped = self.key(str(number)), []
+                key = self.key(str(number))
+                popped = []
                 thread = threading.Thread(target=lambda: popped.append(mine.blpop(key, timeout=WAIT_S)))
                 thread.start()
                 other.rpush(key, "job")
@@ -122,6 +131,7 @@ class AnyNode(unittest.TestCase):
             for _ in range(3):
                 self.assertIn("subscribe", listener.get_message(timeout=WAIT_S)["type"])
             listeners.append(listener)
+
         for node in self.nodes:
             node.publish(self.key("news"), "one")
             node.publish(self.key("pattern"), "two")
@@ -135,6 +145,7 @@ class AnyNode(unittest.TestCase):
         self.nodes[0].config_set("notify-keyspace-events", "KEA")
         for node in self.nodes:
             node.config_set("notify-keyspace-events", "KEA")
+
         listeners = []
         for node in self.nodes:
             listener = node.pubsub()
@@ -142,12 +153,14 @@ class AnyNode(unittest.TestCase):
             listener.psubscribe(f"__keyspace@0__:{self.key('')}*")
             self.assertEqual(listener.get_message(timeout=WAIT_S)["type"], "psubscribe")
             listeners.append(listener)
+
         keys = {self.key(str(number)) for number in range(30)}
         for key in keys:
             self.nodes[0].set(key, 1)
         for listener in listeners:
             heard = {listener.get_message(timeout=WAIT_S)["channel"].split(":", 1)[1] for _ in keys}
             self.assertEqual(heard, keys)
+
         for node in self.nodes:
             node.config_set("notify-keyspace-events", "")
 
@@ -159,6 +172,7 @@ class WholeCluster(unittest.TestCase):
         self.nodes = [client(port) for port in PORTS]
         for node in self.nodes:
             self.addCleanup(node.close)
+
         self.nodes[0].flushall()
         self.keys = {f"key:{number}" for number in range(1000)}
         self.nodes[0].mset(dict.fromkeys(self.keys, "v"))
@@ -174,13 +188,16 @@ class WholeCluster(unittest.TestCase):
             self.assertIn(node.randomkey(), self.keys)
 
     def test_a_walk_that_begins_at_one_node_goes_on_at_another(self):
-        cursor, found, step = 0, [], 0
+        cursor = 0
+        found = []
+        step = 0
         while True:
             cursor, page = self.nodes[step % len(self.nodes)].scan(cursor, count=40)
             found += page
             step += 1
             if cursor == 0:
                 break
+
         self.assertEqual(sorted(found), sorted(self.keys))
         self.assertGreater(step, 5)
 
@@ -197,9 +214,11 @@ class WholeCluster(unittest.TestCase):
         sizes = [node.dbsize() for node in own]
         self.assertEqual(sum(sizes), 1000)
         self.assertTrue(all(sizes), sizes)
+
         walked = [key for node in own for key in node.scan_iter(count=100)]
         self.assertEqual(sorted(walked), sorted(self.keys))
-        self.assertEqual(sorted(key for node in own for key in node.keys()), sorted(self.keys))
+        self.assertEqual(sorted(key for node in own for key in node.keys("*")), sorted(self.keys))
+
         # A flush reaches all nodes, since slots can move while a client goes from one node to the next.
         self.assertTrue(own[0].flushall())
         self.assertEqual([node.dbsize() for node in own], [0] * len(own))

@@ -1,4 +1,7 @@
-"""redis-py with TLS and a user. Arguments: a node's TLS port, the file with its certificate, its redirect port with TLS, and its host."""
+"""redis-py with TLS and a user.
+
+Arguments: a node's TLS port, the file with its certificate, its redirect port with TLS, and its host.
+"""
 
 import sys
 import unittest

@@ -69,6 +69,7 @@ def run_unit(name, unit, skipped, log):
         suite += ["--baseport", next(SUITE_PORTS)]
         suite += ["--durable", "--tags", TAGS, "--timeout", SILENCE_MAX_S, "--single", f"unit/{unit}"]
         suite += ["--tls"] * (unit == "tls") + [word for test in skipped for word in ("--skiptest", test)]
+
         env = os.environ | {"TERM": "dumb", "VALKEY_BIN_DIR": str(options.valkey.parent)}
         with Process(*suite, log=log, cwd=server.folder, env=env, start_new_session=True) as process:
             process.wait(RUN_TIMEOUT_S)
@@ -87,18 +88,23 @@ def compare(unit):
     log = stem.with_suffix(".valkey")
     if not log.exists():
         run_unit("valkey", unit, [], log)
-    wanted, passed, skipped = read_log(log)[0], Counter(), set()
+
+    wanted = read_log(log)[0]
+    passed = Counter()
+    skipped = set()
     # A failed test can leave a state that fails later ones. So the unit runs again without its explained failures.
     for run in range(RUNS_MAX if wanted else 0):
         log = stem.with_suffix(f".rondache{run}")
         run_unit("rondache", unit, sorted(skipped), log)
         passed_now, failed = read_log(log)
         passed |= passed_now
+
         explained = {test for test in failed if reason_of(test) or test not in wanted}
         explained |= {test for test in wanted - passed if reason_of(test) in set(map(reason_of, failed)) - {None}}
         if explained <= skipped or all(map(reason_of, wanted - passed)):
             break
         skipped |= explained
+
     print(f"{unit}: {(wanted & passed).total()} of {wanted.total()}", file=sys.stderr)
     return wanted, wanted - passed
 
@@ -107,8 +113,10 @@ def report(results):
     """Prints Markdown. Returns whether all differences are explained."""
     version = re.search(r'VALKEY_VERSION "(.*)"', (options.source / "src/version.h").read_text())[1]
     print(f"The suite is that of Valkey {version}, commit `{options.commit}`.\n")
+
     print("| unit | Valkey passes | Rondache passes of these |\n|---|---|---|")
-    totals, by_reason = Counter(), defaultdict(list)
+    totals = Counter()
+    by_reason = defaultdict(list)
     for unit, (wanted, missed) in results.items():
         if wanted:
             print(f"| {unit} | {wanted.total()} | {wanted.total() - missed.total()} |")
@@ -116,6 +124,7 @@ def report(results):
         for test, count in missed.items():
             by_reason[reason_of(test)].append(f"- {unit}: `{test}`" + f" ({count} times)" * (count > 1))
     print(f"| **all** | **{totals['wanted']}** | **{totals['wanted'] - totals['missed']}** |")
+
     for reason in filter(by_reason.get, [*DIFFERENCES, None]):
         print(f"\n**{reason or 'Not explained'}.**\n", *by_reason[reason], sep="\n")
     return None not in by_reason
@@ -135,11 +144,14 @@ parser.add_argument("--whole-databases", default="8-15", help="the suite uses da
 parser.add_argument("--logs", type=absolute, default="target/valkey-suite", help="Valkey's logs are used again")
 parser.add_argument("--jobs", type=int, default=2)
 options = parser.parse_args()
+
 git = ["git", "-C", options.source, "rev-parse", "--short", "HEAD"]
 options.commit = options.commit or subprocess.check_output(git, text=True).strip()
 options.logs.mkdir(parents=True, exist_ok=True)
+
 root = options.source / "tests/unit"
 found = {str(file.relative_to(root).with_suffix("")) for file in [*root.glob("*.tcl"), *root.glob("type/*.tcl")]}
 units = options.units or sorted(found - LEFT_OUT)
+
 with ThreadPoolExecutor(options.jobs) as pool:
     sys.exit(not report(dict(zip(units, pool.map(compare, units)))))

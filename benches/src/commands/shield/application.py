@@ -21,7 +21,9 @@ plan = json.loads(sys.argv[1])
 size = plan["origin_connections"]
 idle = [psycopg.connect(autocommit=True, cursor_factory=psycopg.RawCursor) for _ in range(size)]
 pool = ThreadPoolExecutor(size)
-counts, lock, writing = Counter(), threading.Lock(), threading.Event()
+counts = Counter()
+lock = threading.Lock()
+writing = threading.Event()
 
 
 def count(**more):
@@ -41,9 +43,11 @@ def query(statement, row):
 
 
 def read(cache, _number):
-    row, began = random.randrange(plan["keys"]), time.monotonic()
+    row = random.randrange(plan["keys"])
+    began = time.monotonic()
     if cache.get(f"page:{row}") is not None:
         return count(hits=1, held=int(time.monotonic() - began > plan["held_ms"] / 1000))
+
     count(loads=1, loading=1)
     version = query(plan["select"], row)
     count(loading=-1)
@@ -54,12 +58,14 @@ def write(cache, number):
     count(writers=-1)
     writing.wait()
     count(writers=1)
+
     row = random.randrange(number, plan["keys"], plan["writers"])
     version = query(plan["update"], row)
     if random.random() < 0.3:
         cache.set(f"page:{row}", version, ex=plan["ttl_s"])
     else:
         cache.delete(f"page:{row}")
+
     count(writes=1)
 
 
@@ -79,6 +85,7 @@ def start(threads, connections, interval_ms, request):
     caches = [redis.Redis("127.0.0.1", port, retry=Retry(NoBackoff(), 0), max_connections=threads) for port in ports]
     for cache in caches:
         cache.ping()
+
     for number in range(threads):
         arguments = (interval_ms / 1000, request, caches[number % connections], number)
         threading.Thread(target=repeat, args=arguments, daemon=True).start()
@@ -87,12 +94,15 @@ def start(threads, connections, interval_ms, request):
 count(writers=plan["writers"])
 start(plan["readers"], plan["connections"], plan["read_interval_ms"], read)
 start(plan["writers"], plan["writers"], plan["write_interval_ms"], write)
+
 for line in sys.stdin:
     if line.strip() == "write":
         writing.set()
     else:
         writing.clear()
+
     with lock:
         print(json.dumps(counts), flush=True)
         counts = Counter(loading=counts["loading"], queue=counts["loading"], writers=counts["writers"])
+
 os._exit(0)

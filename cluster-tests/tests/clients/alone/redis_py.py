@@ -9,7 +9,8 @@ import unittest
 
 import redis
 
-PORT, PROTOCOL = int(sys.argv[1]), int(sys.argv[2])
+PORT = int(sys.argv[1])
+PROTOCOL = int(sys.argv[2])
 WAIT_S = 20
 
 
@@ -34,8 +35,10 @@ class RedisPy(unittest.TestCase):
         self.assertGreater(self.r.ttl(key), 0)
         self.assertEqual(self.r.getdel(key), "w")
         self.assertIsNone(self.r.get(key))
+
         self.assertEqual(self.r.incrby(self.key("n"), 41) + 1, 42)
         self.assertAlmostEqual(self.r.incrbyfloat(self.key("f"), 1.5), 1.5)
+
         self.r.mset({self.key("a"): 1, self.key("b"): 2})
         self.assertEqual(self.r.mget(self.key("a"), self.key("none"), self.key("b")), ["1", None, "2"])
 
@@ -78,7 +81,8 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(self.r.lmpop(2, self.key("none"), key, direction="LEFT"), [key, ["2"]])
 
     def test_sets_do_what_sets_do(self):
-        a, b = self.key("a"), self.key("b")
+        a = self.key("a")
+        b = self.key("b")
         self.assertEqual(self.r.sadd(a, 1, 2, 3), 3)
         self.assertEqual(self.r.sadd(b, 2, 3, 4), 3)
         self.assertEqual(self.r.smembers(a), {"1", "2", "3"})
@@ -122,8 +126,10 @@ class RedisPy(unittest.TestCase):
     def test_bitmaps_and_hyperloglogs_count(self):
         self.r.setbit(self.key("bits"), 7, 1)
         self.assertEqual(self.r.bitcount(self.key("bits")), 1)
+
         field = self.r.bitfield(self.key("field"), default_overflow="SAT")
         self.assertEqual(field.set("u8", "#0", 250).incrby("u8", "#0", 10).execute(), [0, 255])
+
         self.r.pfadd(self.key("log"), *range(100))
         self.assertAlmostEqual(self.r.pfcount(self.key("log")), 100, delta=3)
 
@@ -143,6 +149,7 @@ class RedisPy(unittest.TestCase):
             thread.start()
         for thread in threads:
             thread.join()
+
         self.assertEqual(self.r.get(self.key()), "400")
         self.assertEqual(shared.client_getname(), "pooled")
         self.assertLessEqual(sum(c["name"] == "pooled" for c in self.r.client_list()), 4)
@@ -151,10 +158,12 @@ class RedisPy(unittest.TestCase):
         self.assertGreater(self.r.info("server")["tcp_port"], 0)
         self.assertIn("used_memory", self.r.info("memory"))
         self.assertIn("maxmemory-policy", self.r.config_get("maxmemory*"))
+
         self.assertTrue(self.r.config_set("slowlog-log-slower-than", 0))
         self.r.ping()
         self.assertGreater(len(self.r.slowlog_get(10)), 0)
         self.assertTrue(self.r.config_set("slowlog-log-slower-than", 10000))
+
         self.assertIn("get", self.r.command())
         self.assertEqual(self.r.command_getkeys("MSET", "a", "1", "b", "2"), ["a", "b"])
         self.assertGreater(self.r.memory_usage(self.key("none")) or 1, 0)
@@ -177,10 +186,12 @@ class RedisPy(unittest.TestCase):
         cached = client(cache_config=CacheConfig())
         self.addCleanup(cached.close)
         key = self.key()
+
         self.r.set(key, "old")
         self.assertEqual(cached.get(key), "old")
         self.assertEqual(cached.get(key), "old")
         self.assertEqual(cached.get_cache().size, 1)
+
         self.r.set(key, "new")
         # The invalidation was sent before the reply to SET, on another connection: it may still be on its way.
         for _ in range(10_000):

@@ -9,8 +9,11 @@ from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cluster import RedisCluster
 from redis.exceptions import ResponseError
 
-MAIN_PORT, PROTOCOL = int(sys.argv[1]), int(sys.argv[2])
-PORT = int(redis.Redis(port=MAIN_PORT, decode_responses=True).config_get("redirect-listen")["redirect-listen"].rsplit(":")[-1])
+MAIN_PORT = int(sys.argv[1])
+PROTOCOL = int(sys.argv[2])
+PORT = int(
+    redis.Redis(port=MAIN_PORT, decode_responses=True).config_get("redirect-listen")["redirect-listen"].rsplit(":")[-1]
+)
 
 
 def cluster(**options):
@@ -45,12 +48,14 @@ class ClusterOfOne(unittest.TestCase):
     def test_what_it_can_tell(self):
         self.assertEqual(self.c.cluster_info()["cluster_state"], "ok")
         self.assertEqual(self.c.cluster_keyslot("foo"), 12182)
+
         nodes = self.c.cluster_nodes()
         self.assertEqual(len(nodes), 1)
-        (address, node), = nodes.items()
+        ((address, node),) = nodes.items()
         self.assertEqual(node["slots"], [["0", "16383"]])
         self.assertIn("master", node["flags"])
         self.assertEqual(self.c.cluster_links(self.c.get_primaries()[0]), [])
+
         shards = self.c.cluster_shards()
         self.assertEqual(shards[0]["nodes"][0]["role"], "master")
         self.assertEqual(self.c.info("cluster")["cluster_enabled"], 1)

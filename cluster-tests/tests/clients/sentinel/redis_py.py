@@ -6,7 +6,9 @@ import redis
 
 options = dict(password="hush", ssl=True, ssl_ca_certs=sys.argv[1], socket_timeout=5)
 # By default the library tries a dead sentinel again for some seconds before it asks the next.
-sentinel = redis.Sentinel([("127.0.0.1", int(port)) for port in sys.argv[2:]], sentinel_kwargs=dict(options, retry=None), **options)
+sentinel = redis.Sentinel(
+    [("127.0.0.1", int(port)) for port in sys.argv[2:]], sentinel_kwargs=dict(options, retry=None), **options
+)
 master = sentinel.master_for("mymaster")
 
 

@@ -1,7 +1,9 @@
 """arq: results, a deferred job, and unique ids."""
+
 import asyncio
 
 from arq.connections import RedisSettings, create_pool
+
 from support import PATIENCE_S, URL, run_jobs, slowly_double, worker
 
 

@@ -1,5 +1,7 @@
 """Celery as broker and for results: priorities, a chord, a countdown, and remote control."""
+
 from celery import Celery, chord
+
 from support import PATIENCE_S, URL, run_jobs, slowly_double, worker
 
 app = Celery("celery_app", broker=URL, backend=URL)

@@ -1,8 +1,10 @@
 """dramatiq as broker and for results: a delayed message, and a pipeline."""
+
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
+
 from support import PATIENCE_S, URL, run_jobs, slowly_double, worker
 
 broker = RedisBroker(url=URL)

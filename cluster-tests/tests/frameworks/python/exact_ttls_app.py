@@ -1,10 +1,12 @@
 """The locks, counters and renewals of several libraries. It stores no cached value, so no TTL may get jitter."""
+
 import asyncio
 
 import cashews
 import limits
 from django.core.cache.backends.redis import RedisCache
 from redis import Redis
+
 from support import URL
 
 with Redis.from_url(URL).lock("lock", timeout=600) as lock:

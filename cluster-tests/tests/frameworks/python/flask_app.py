@@ -1,9 +1,11 @@
 """Flask-Caching, and Flask-Limiter with each of its strategies."""
+
 import itertools
 
 from flask import Flask
 from flask_caching import Cache
 from flask_limiter import Limiter
+
 from support import URL
 
 app = Flask(__name__)
@@ -23,9 +25,11 @@ def load(_key):
 
 
 assert [app.test_client().get("/").text for _ in range(2)] == ["0", "0"]
+
 assert [load("a"), load("b"), load("a")] == [1, 2, 1]
 cache.delete_memoized(load)
 assert load("a") == 3
+
 values = {f"key:{number}": number for number in range(20)}
 cache.set_many(values)
 assert cache.get_dict(*values) == values

@@ -1,5 +1,7 @@
 """huey: results, a scheduled job, and a pipeline."""
+
 from huey import RedisHuey
+
 from support import PATIENCE_S, URL, run_jobs, slowly_double, worker
 
 queue = RedisHuey("jobs", url=URL)

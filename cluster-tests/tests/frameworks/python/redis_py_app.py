@@ -1,7 +1,9 @@
 """redis-py: the default pipeline, an optimistic transaction, and Lock."""
+
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
+
 from support import URL
 
 client = redis.Redis.from_url(URL)

@@ -1,10 +1,12 @@
 """Flask-JWT-Extended with a list of revoked tokens. If a marker ends before its token, the token is valid again."""
+
 import secrets
 import time
 
 from flask import Flask
 from flask_jwt_extended import JWTManager, create_access_token, decode_token, get_jwt, jwt_required
 from redis import Redis
+
 from support import URL
 
 USERS = 40
@@ -41,7 +43,10 @@ for user in range(USERS):
     headers = {"Authorization": f"Bearer {token}"}
     requests = [(client.get, "/account"), (client.post, "/logout"), (client.get, "/account")]
     codes = [send(path, headers=headers).status_code for send, path in requests]
+
     assert codes == [200, 200, 401], codes
+
     # The clock is read last, so the time between the two reads cannot fail the comparison.
-    marker_ms, token_ms = revoked.pttl(claims["jti"]), int(1000 * (claims["exp"] - time.time()))
+    marker_ms = revoked.pttl(claims["jti"])
+    token_ms = int(1000 * (claims["exp"] - time.time()))
     assert marker_ms >= token_ms, f"a token is valid for {token_ms} ms, its marker lives for {marker_ms} ms"

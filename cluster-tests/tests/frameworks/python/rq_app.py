@@ -1,8 +1,10 @@
 """RQ: results, a job that depends on another, a scheduled job, and one that fails."""
+
 from datetime import timedelta
 
 from redis import Redis
 from rq import Queue
+
 from support import URL, run_jobs, slowly_double, worker
 
 queue = Queue(connection=Redis.from_url(URL))

@@ -1,4 +1,5 @@
 """Shared by the applications: the server's URL, worker processes, and the course of a test with jobs."""
+
 import contextlib
 import os
 import subprocess
@@ -45,8 +46,10 @@ def run_jobs(enqueue, result_of):
     """Enqueues jobs before and after the moment at which a node may be killed. All must have their results."""
     jobs = [enqueue(number) for number in range(JOBS // 2)]
     results = [result_of(jobs[0])]
+
     print("midway", flush=True)
     sys.stdin.readline()
+
     jobs += [enqueue(number) for number in range(JOBS // 2, JOBS)]
     results += map(result_of, jobs[1:])
     assert results == [2 * number for number in range(JOBS)], results
