@@ -25,6 +25,11 @@ const DISCARD_BYTES_MAX: usize = 8 << 20;
 /// The fewest remaining bytes of a string that are discarded with `MSG_TRUNC`. Fewer bytes are read normally, because
 /// discarding costs a system call of its own.
 const DISCARD_BYTES_MIN: usize = 4 << 10;
+/// Only Linux discards with `MSG_TRUNC`. Other systems copy the bytes.
+const DISCARD_FLAGS: RecvFlags = cfg_select! {
+    target_os = "linux" => RecvFlags::TRUNC,
+    _ => RecvFlags::empty(),
+};
 /// A server that sends nothing for this long counts as stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -211,7 +216,7 @@ impl Engine {
             let connection = &mut self.connections[index];
             let skippable = connection.skipper.skippable_bytes().min(DISCARD_BYTES_MAX);
             if skippable >= DISCARD_BYTES_MIN {
-                match recv(&connection.stream, &mut self.discarded[..skippable], RecvFlags::TRUNC) {
+                match recv(&connection.stream, &mut self.discarded[..skippable], DISCARD_FLAGS) {
                     // The server has closed the connection. The ordinary read below reports that as an error.
                     Ok((_, 0)) => {}
                     Ok((_, n)) => {
